@@ -1,4 +1,4 @@
-//! Formats amounts for people: `283 830`, `1.23 GB`, `2.1 h`.
+//! Human-readable formatting of counts, sizes and durations: `283 830`, `1.23 GB`, `2.1 h`.
 
 /// Formats a count; numbers of five and more digits are grouped in threes.
 pub fn count(number: u64) -> String {
@@ -15,18 +15,18 @@ pub fn number(number: f64) -> String {
     if !number.is_finite() {
         return UNKNOWN.to_owned();
     }
-    let size = number.abs();
-    let decimals = match size {
+    let magnitude = number.abs();
+    let decimals = match magnitude {
         0.0 => 0,
-        size if size >= 1000.0 => 0,
-        size if size >= 100.0 => 1,
-        size if size >= 1.0 => 2,
+        magnitude if magnitude >= 1000.0 => 0,
+        magnitude if magnitude >= 100.0 => 1,
+        magnitude if magnitude >= 1.0 => 2,
         _ => 3,
     };
-    let written = format!("{number:.decimals$}");
-    match written.strip_prefix('-') {
+    let formatted = format!("{number:.decimals$}");
+    match formatted.strip_prefix('-') {
         Some(rest) => format!("-{}", group_digits(rest)),
-        None => group_digits(&written),
+        None => group_digits(&formatted),
     }
 }
 
@@ -36,37 +36,37 @@ pub fn bytes(bytes: f64) -> String {
     let mut amount = bytes;
     for unit in units {
         if amount < 999.5 {
-            let written = match unit {
+            let formatted = match unit {
                 "B" => format!("{amount:.0}"),
                 _ => three_digits(amount),
             };
-            return format!("{written} {unit}");
+            return format!("{formatted} {unit}");
         }
         amount /= 1000.0;
     }
     format!("{} ZB", number(amount))
 }
 
-/// Formats a duration in a fitting unit.
+/// Formats a duration in the most suitable unit, from milliseconds to days.
 pub fn seconds(seconds: f64) -> String {
-    let size = seconds.abs();
-    let (amount, unit) = match size {
+    let magnitude = seconds.abs();
+    let (amount, unit) = match magnitude {
         0.0 => (0.0, "s"),
-        size if size < 1.0 => (seconds * 1e3, "ms"),
-        size if size < 100.0 => (seconds, "s"),
-        size if size < 2.0 * HOUR_S => (seconds / 60.0, "min"),
-        size if size < 2.0 * DAY_S => (seconds / HOUR_S, "h"),
+        magnitude if magnitude < 1.0 => (seconds * 1e3, "ms"),
+        magnitude if magnitude < 100.0 => (seconds, "s"),
+        magnitude if magnitude < 2.0 * HOUR_S => (seconds / 60.0, "min"),
+        magnitude if magnitude < 2.0 * DAY_S => (seconds / HOUR_S, "h"),
         _ => (seconds / DAY_S, "d"),
     };
     format!("{} {unit}", three_digits(amount))
 }
 
-/// Formats an estimate of seconds in whole units.
+/// Formats an estimated duration, rounded to whole units, for example "about 3 h".
 pub fn about(seconds: f64) -> String {
     let (amount, unit) = match seconds {
         ..100.0 => (seconds, "s"),
-        size if size < 2.0 * HOUR_S => (seconds / 60.0, "min"),
-        size if size < 2.0 * DAY_S => (seconds / HOUR_S, "h"),
+        magnitude if magnitude < 2.0 * HOUR_S => (seconds / 60.0, "min"),
+        magnitude if magnitude < 2.0 * DAY_S => (seconds / HOUR_S, "h"),
         _ => (seconds / DAY_S, "d"),
     };
     format!("about {} {unit}", count(amount.round().max(1.0) as u64))
@@ -75,8 +75,8 @@ pub fn about(seconds: f64) -> String {
 /// Formats a number with three significant digits.
 fn three_digits(number: f64) -> String {
     let decimals = match number.abs() {
-        size if size >= 99.95 => 0,
-        size if size >= 9.995 => 1,
+        magnitude if magnitude >= 99.95 => 0,
+        magnitude if magnitude >= 9.995 => 1,
         0.0 => 0,
         _ => 2,
     };
@@ -107,7 +107,8 @@ pub fn share(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { part / whole } else { 0.0 }
 }
 
-/// Returns the unit for a time axis of this length: its seconds and its name.
+/// Chooses the unit for a time axis of this length. Returns the unit's length in seconds and its
+/// name.
 pub fn time_unit(span_s: f64) -> (f64, &'static str) {
     match span_s {
         span if span < 300.0 => (1.0, "seconds"),
@@ -118,10 +119,10 @@ pub fn time_unit(span_s: f64) -> (f64, &'static str) {
 }
 
 /// Groups digits in threes, from the decimal point to the left. Four digits stay together.
-fn group_digits(written: &str) -> String {
-    let (whole, rest) = match written.find('.') {
-        Some(point) => written.split_at(point),
-        None => (written, ""),
+fn group_digits(formatted: &str) -> String {
+    let (whole, rest) = match formatted.find('.') {
+        Some(point) => formatted.split_at(point),
+        None => (formatted, ""),
     };
     let mut grouped = String::new();
     for (n, digit) in whole.chars().enumerate() {
@@ -186,8 +187,8 @@ mod tests {
 
     #[test]
     fn invalid_numbers_are_shown_as_unknown() {
-        for words in [number(f64::NAN), percent(f64::NAN), ratio(0.0, 0.0)] {
-            assert_eq!(words, UNKNOWN);
+        for text in [number(f64::NAN), percent(f64::NAN), ratio(0.0, 0.0)] {
+            assert_eq!(text, UNKNOWN);
         }
         assert_eq!(share(0.0, 0.0), 0.0);
     }

@@ -1,6 +1,7 @@
-//! Charts: each is a structure of plain data whose `draw` returns a [`Figure`].
+//! SVG charts. Each chart is a plain struct whose `draw` method returns a [`Figure`].
 //!
-//! Series are told apart by hatch, dash and marker as well as by colour.
+//! Series differ in hatch pattern, dash pattern and marker, so that they can be distinguished
+//! without colour.
 
 mod axes;
 mod event_marks;

@@ -1,4 +1,4 @@
-//! A project's history, aggregated in bounded memory in one pass over the master's event log.
+//! Aggregates a master's event log into a project's history, in one pass and in bounded memory.
 //!
 //! - [`History`] holds the aggregate, with time series in `buckets` and distributions in
 //!   `run_times`.
@@ -48,7 +48,7 @@ pub struct History {
     pub failed_unassigned: u64,
     /// One more than the highest task ID in any submit.
     next_task: u64,
-    /// Attempts at the tasks that have ended.
+    /// Total number of attempts of the tasks that have ended.
     pub attempts: u64,
     /// Attempts that were followed by another attempt, by reason.
     pub repeated: BTreeMap<String, u64>,
@@ -56,7 +56,7 @@ pub struct History {
     pub core_s: f64,
     /// Task counts over time.
     pub buckets: Buckets,
-    /// The samples of the load. Logs of earlier releases have none.
+    /// Periodic samples of the task counts. Event logs from older releases have none.
     pub load: LoadHistory,
     /// The available slots over time.
     pub slots: Slots,
@@ -73,7 +73,7 @@ pub struct History {
     pub unreadable: u64,
 }
 
-/// The work of a site or of a category.
+/// Statistics for the ended tasks of one site or category.
 #[derive(Clone, Debug, Default)]
 pub struct Work {
     /// Tasks that succeeded.
@@ -95,7 +95,7 @@ pub struct Work {
     pub hosts: BTreeSet<String>,
 }
 
-/// A task that ran long.
+/// One of the longest-running tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlowTask {
     pub task: u64,
@@ -143,12 +143,13 @@ impl History {
             }
             Event::TasksRetried { tasks, retried_ms } => {
                 self.failures.add_retries(tasks);
-                // Tasks that a command has resubmitted are already counted.
-                let repeated = tasks.iter().filter(|(_, new)| new.0 >= self.next_task);
-                for (failed, new) in repeated.clone() {
+                // Skip retries that a client resubmitted, because their submit event already
+                // counted them.
+                let new_retries = tasks.iter().filter(|(_, new)| new.0 >= self.next_task);
+                for (failed, new) in new_retries.clone() {
                     self.people.add_retry(*failed, *new);
                 }
-                self.add_submitted(repeated.count() as u64, *retried_ms);
+                self.add_submitted(new_retries.count() as u64, *retried_ms);
             }
             Event::AttemptRepeated { cause, .. } => {
                 *bounded(&mut self.repeated, cause.clone(), CAUSES_MAX) += 1;
@@ -235,33 +236,34 @@ impl History {
         let wall_ms = record.wall.0 / 1_000;
         let is_slow = |shortest: &Reverse<(u64, u64, String)>| shortest.0.0 < wall_ms;
         if self.slowest.len() < SLOWEST_MAX || self.slowest.peek().is_some_and(is_slow) {
-            let what = format!(
+            let description = format!(
                 "{}/{}: {}",
                 record.site,
                 record.host,
                 record.shown_command().join(" ")
             );
-            self.slowest.push(Reverse((wall_ms, record.task.0, what)));
+            self.slowest.push(Reverse((wall_ms, record.task.0, description)));
             if self.slowest.len() > SLOWEST_MAX {
                 self.slowest.pop();
             }
         }
     }
 
-    /// The tasks that ran longest, the longest first.
+    /// Returns the longest-running tasks, longest first.
     pub fn slowest(&self) -> Vec<SlowTask> {
         let mut slowest: Vec<&(u64, u64, String)> =
             self.slowest.iter().map(|slow| &slow.0).collect();
         slowest.sort_by_key(|(wall_ms, task, _)| (Reverse(*wall_ms), *task));
-        let tasks = slowest.into_iter().map(|(wall_ms, task, what)| SlowTask {
+        let tasks = slowest.into_iter().map(|(wall_ms, task, description)| SlowTask {
             task: *task,
             wall_ms: *wall_ms,
-            what: what.clone(),
+            what: description.clone(),
         });
         tasks.collect()
     }
 
-    /// Says which tasks the counts and tables lack.
+    /// Returns notes for the reader of a report, mainly about tasks that the counts and tables
+    /// omit.
     pub fn notes(&self) -> Vec<String> {
         let open = self
             .load
@@ -296,17 +298,18 @@ impl History {
                  counts and tables do not."
             ));
         }
-        // The number of open tasks is that of the last sample. Without this note, the numbers on
-        // the page would not add up to the submitted tasks.
-        let known = self.ended().saturating_add(open).saturating_add(dropped);
-        if open > 0 && self.submitted > known {
-            let others = counted(self.submitted - known, "other task");
+        // The number of open tasks comes from the last load sample. Mention any remaining tasks, so
+        // that the numbers on the page add up to the submitted total.
+        let accounted = self.ended().saturating_add(open).saturating_add(dropped);
+        if open > 0 && self.submitted > accounted {
+            let others = counted(self.submitted - accounted, "other task");
             notes.push(format!("The event log has no outcome for {others}."));
         }
         notes
     }
 
-    /// Compares the core time of all tasks with what workers offered while tasks were queued.
+    /// Returns a warning if tasks used less than half of the core time that workers offered while
+    /// tasks were queued.
     fn warn_of_idle_cores(&self) -> Option<String> {
         let queued = self
             .load
@@ -324,7 +327,7 @@ impl History {
         })
     }
 
-    /// The number of ended tasks that the log has dropped.
+    /// Returns the number of ended tasks whose events were dropped from the size-limited log.
     fn dropped(&self) -> u64 {
         let last = self.load.samples().last();
         last.map_or(0, |sample| {
@@ -339,11 +342,11 @@ impl History {
 
     /// The run times of all tasks that succeeded.
     pub fn run_times(&self) -> RunTimes {
-        let mut all = RunTimes::default();
+        let mut merged = RunTimes::default();
         self.sites
             .values()
-            .for_each(|site| all.merge(&site.run_times));
-        all
+            .for_each(|site| merged.merge(&site.run_times));
+        merged
     }
 
     /// Returns the number of hosts that have run tasks.
@@ -373,9 +376,9 @@ impl Work {
     }
 }
 
-/// Returns the entry for `key`, or the shared `OTHERS` entry if the map has reached `most` keys.
-fn bounded<V: Default>(map: &mut BTreeMap<String, V>, key: String, most: usize) -> &mut V {
-    let key = if map.len() < most || map.contains_key(&key) {
+/// Returns the entry for `key`, or the shared `OTHERS` entry if the map already has `max_keys`.
+fn bounded<V: Default>(map: &mut BTreeMap<String, V>, key: String, max_keys: usize) -> &mut V {
+    let key = if map.len() < max_keys || map.contains_key(&key) {
         key
     } else {
         OTHERS.to_owned()
@@ -391,5 +394,5 @@ const GROUPS_MAX: usize = 200;
 const CAUSES_MAX: usize = 50;
 /// The maximum number of hosts counted per site or category.
 const HOSTS_MAX: usize = 20_000;
-/// Tasks that are listed as the slowest.
+/// Maximum number of tasks in the list of slowest tasks.
 const SLOWEST_MAX: usize = 15;

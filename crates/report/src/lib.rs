@@ -1,8 +1,8 @@
 //! Reports of projects and runs, as text, tables, CSV, charts and HTML pages.
 //!
 //! Everything here is a pure function from plain data to text; the caller reads the data and writes
-//! the files. A page loads nothing and runs nothing, so it can be mailed and archived; it follows
-//! the reader's light or dark setting.
+//! the files. Report pages have no scripts or external resources, so they can be mailed and
+//! archived. They follow the browser's light or dark theme.
 //!
 //! - [`markup`], [`page`], [`table`], [`charts`] and [`csv`] are the building blocks.
 //! - [`history`] reports on a project from its master's events.

@@ -1,4 +1,7 @@
-//! A running project and its federation, as pages, tables and metrics.
+//! Presents a running project and its federation as pages, tables and metrics.
+//!
+//! The data comes from two kinds of reply from the master: the overview, which is polled often, and
+//! the more expensive full status, which also covers the sites.
 
 pub mod federation;
 pub mod metrics;
@@ -27,19 +30,19 @@ pub struct LiveProject {
     pub name: String,
     /// The latest overview. All counts come from it.
     pub overview: Overview,
-    /// The latest full status, which is asked for less often.
+    /// The latest full status, which is polled less often.
     pub status: StatusReply,
-    /// The master's history, continued by the overviews.
+    /// The master's load history, extended with samples from later overviews.
     pub history: LoadHistory,
-    /// The size and the first task of the largest groups of failures.
+    /// The largest groups of similar failures, each with its size and first task.
     pub failures: Vec<(u64, TaskRecord)>,
     /// The number of failures that `muster retry` skips, because later runs have succeeded.
     pub superseded_failures: u64,
-    /// What each submit of the overview runs, by its first task.
+    /// The command of each submit in the overview, keyed by the submit's first task.
     pub commands: BTreeMap<TaskId, String>,
     /// The error of the last request, if the master does not answer.
     pub trouble: Option<String>,
-    /// The notes of the full status that an overview lacks.
+    /// Notes that appear in the full status but not in the overview.
     site_notes: Vec<Sentence<Note>>,
 }
 
@@ -54,7 +57,7 @@ impl LiveProject {
         self.set_status(status);
     }
 
-    /// Replaces the overview, and continues the history with it.
+    /// Replaces the overview and appends a load sample to the history.
     pub fn set_overview(&mut self, overview: Overview) {
         (self.overview, self.trouble) = (overview, None);
         let (at_ms, phases) = (self.overview.at_ms, self.phases());
@@ -81,14 +84,14 @@ impl LiveProject {
 
     /// Replaces the full status.
     pub fn set_status(&mut self, status: StatusReply) {
-        let own = &self.overview.status.notes;
-        let further =
-            (status.notes.iter()).filter(|note| !own.iter().any(|known| known.is_like(note)));
-        self.site_notes = further.cloned().collect();
+        let overview_notes = &self.overview.status.notes;
+        let extra_notes =
+            (status.notes.iter()).filter(|note| !overview_notes.iter().any(|known| known.is_like(note)));
+        self.site_notes = extra_notes.cloned().collect();
         self.status = status;
     }
 
-    /// Returns the tasks by phase.
+    /// Returns the number of tasks in each phase.
     pub fn phases(&self) -> PhaseCounts {
         self.overview.status.phases()
     }
@@ -127,16 +130,16 @@ impl LiveProject {
     }
 
     fn notes(&self) -> impl Iterator<Item = &Sentence<Note>> {
-        let own = &self.overview.status.notes;
-        own.iter()
-            .chain(self.site_notes.iter().filter(|note| !own.contains(note)))
+        let overview_notes = &self.overview.status.notes;
+        overview_notes.iter()
+            .chain(self.site_notes.iter().filter(|note| !overview_notes.contains(note)))
     }
 
-    /// Returns the time between two requests for the full status. Such a request makes each link of
-    /// each site send a packet, so the time grows with the square of their number.
+    /// Returns the polling interval for the full status. Each poll causes a packet on every link of
+    /// every site, so the interval grows with the square of the number of links.
     pub fn status_interval(&self) -> Duration {
-        let below = self.status.sites.iter().map(|site| site.below);
-        let links = below.fold(self.status.links.len() as u64, u64::saturating_add);
+        let site_link_counts = self.status.sites.iter().map(|site| site.below);
+        let links = site_link_counts.fold(self.status.links.len() as u64, u64::saturating_add);
         let ms = links.saturating_mul(links) / LINKS_SQUARED_PER_MS;
         Duration::from_millis(ms.clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS))
     }
@@ -148,19 +151,19 @@ impl LiveProject {
     pub fn rate(&self) -> Option<f64> {
         let (now_ms, phases) = (self.overview.at_ms, self.phases());
         let finished = |phases: &PhaseCounts| phases.ended().saturating_sub(phases.cancelled);
-        let mut first = None;
+        let mut window = None;
         for sample in self.history.samples().iter().rev() {
             if sample.phases.open() == 0 {
                 break;
             }
             let age_ms = now_ms.saturating_sub(sample.at_ms);
             let ended = finished(&phases).saturating_sub(finished(&sample.phases));
-            first = Some((age_ms, ended));
+            window = Some((age_ms, ended));
             if age_ms >= RATE_MS && ended >= RATE_TASKS {
                 break;
             }
         }
-        let (age_ms, ended) = first.filter(|(age_ms, _)| *age_ms > 0)?;
+        let (age_ms, ended) = window.filter(|(age_ms, _)| *age_ms > 0)?;
         Some(ended as f64 * 1e3 / age_ms as f64)
     }
 
@@ -169,7 +172,7 @@ impl LiveProject {
         let rate = self.rate().map_or_else(|| "-".to_owned(), number);
         let end = self
             .expected_s()
-            .map(|left| format!(", done in {}", about(left)));
+            .map(|remaining_s| format!(", done in {}", about(remaining_s)));
         format!("{rate} tasks a second{}", end.unwrap_or_default())
     }
 
@@ -191,27 +194,28 @@ impl LiveProject {
             return self.expected_s();
         }
         let mut blocked = self.overview.queues.iter().filter(|queue| queue.is_blocked);
-        let has = |task| {
+        let contains_task = |task| {
             submit
                 .ranges
                 .iter()
                 .any(|(first, last)| (*first..=*last).contains(&task))
         };
-        if blocked.any(|queue| has(queue.last)) || !self.overview.status.can_progress() {
+        if blocked.any(|queue| contains_task(queue.last)) || !self.overview.status.can_progress() {
             return None;
         }
         let ended = submit.done.saturating_add(submit.failed);
         let age_s = self.overview.at_ms.saturating_sub(submit.at_ms) as f64 / 1e3;
-        let own_s =
+        let submit_s =
             (submit.open > 0 && ended > 0).then(|| submit.open as f64 * age_s / ended as f64)?;
-        // The mean rate includes the wait for the first workers. No submit ends after its project.
-        Some(self.expected_s().map_or(own_s, |all_s| own_s.min(all_s)))
+        // The submit's mean rate includes the initial wait for workers and can be too pessimistic,
+        // so cap the estimate at the estimate for the whole project.
+        Some(self.expected_s().map_or(submit_s, |project_s| submit_s.min(project_s)))
     }
 }
 
-/// Says how many tasks are in each phase.
+/// Formats the number of tasks in each phase.
 pub fn describe_phases(phases: &PhaseCounts) -> String {
-    // "0 waiting for tasks, 35 queued" would seem to contradict itself.
+    // Omit an empty waiting phase, because "0 waiting for tasks, 35 queued" looks contradictory.
     let shown = phases.shown().filter(|entry| *entry != (Phase::Waiting, 0));
     let shown = shown.map(|(phase, tasks)| (phase.label(), tasks));
     let forgotten = (phases.forgotten > 0).then_some((FORGOTTEN, phases.forgotten));
@@ -223,9 +227,10 @@ pub fn describe_phases(phases: &PhaseCounts) -> String {
 
 /// The label for ended tasks whose outcome is no longer known.
 const FORGOTTEN: &str = "ended with an unknown result";
-/// A silent peer is noticed by the third request, which is within two seconds.
+/// Minimum polling interval. An unresponsive peer is detected by the third poll, so within two
+/// seconds.
 const INTERVAL_MIN_MS: u64 = 400;
-/// 500 links get a request every 50 s.
+/// Scales the polling interval so that a federation with 500 links is polled every 50 s.
 const LINKS_SQUARED_PER_MS: u64 = 5;
 const INTERVAL_MAX_MS: u64 = 120_000;
 /// The longest interval that one overview covers: twice the master's sampling interval.

@@ -1,4 +1,4 @@
-//! A builder of HTML and SVG that escapes every text and every attribute value.
+//! An HTML and SVG builder that escapes all text and attribute values.
 //!
 //! Names of elements and attributes are `&'static str`, so data cannot become markup.
 
@@ -8,7 +8,7 @@ use std::fmt::{Display, Write as _};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Markup(String);
 
-/// An element without its content.
+/// An opening tag to which attributes can still be added.
 #[derive(Debug)]
 #[must_use]
 pub struct Tag {
@@ -24,27 +24,27 @@ pub fn tag(name: &'static str) -> Tag {
     }
 }
 
-/// Escapes a text.
-pub fn text(words: impl Display) -> Markup {
+/// Converts text to markup by escaping it.
+pub fn text(content: impl Display) -> Markup {
     let mut escaped = String::new();
-    escape(&words.to_string(), &mut escaped);
+    escape(&content.to_string(), &mut escaped);
     Markup(escaped)
 }
 
-/// Joins markup.
+/// Concatenates markup fragments.
 pub fn all(children: impl IntoIterator<Item = Markup>) -> Markup {
     children
         .into_iter()
-        .fold(Markup::default(), |mut whole, child| {
-            whole.0.push_str(&child.0);
-            whole
+        .fold(Markup::default(), |mut joined, child| {
+            joined.0.push_str(&child.0);
+            joined
         })
 }
 
 /// Formats a coordinate, rounded to a tenth of a pixel.
-pub fn px(at: f64) -> String {
+pub fn px(value: f64) -> String {
     // Adding zero turns -0.0 into 0.0.
-    format!("{}", (at * 10.0).round() / 10.0 + 0.0)
+    format!("{}", (value * 10.0).round() / 10.0 + 0.0)
 }
 
 impl Tag {
@@ -67,9 +67,9 @@ impl Tag {
         Markup(self.opening + "/>\n")
     }
 
-    /// Closes the element with a text as content.
-    pub fn text(self, words: impl Display) -> Markup {
-        self.holding([text(words)])
+    /// Closes the element with escaped text as its content.
+    pub fn text(self, content: impl Display) -> Markup {
+        self.holding([text(content)])
     }
 
     /// Closes the element with `children` as content.
@@ -91,18 +91,19 @@ impl Markup {
     }
 }
 
-/// Escapes `words`. Control characters are invalid in markup and become U+FFFD.
-fn escape(words: &str, into: &mut String) {
-    for letter in words.chars() {
-        match letter {
-            '&' => into.push_str("&amp;"),
-            '<' => into.push_str("&lt;"),
-            '>' => into.push_str("&gt;"),
-            '"' => into.push_str("&quot;"),
-            '\'' => into.push_str("&#39;"),
-            '\n' | '\t' => into.push(letter),
-            letter if letter.is_control() => into.push('\u{fffd}'),
-            letter => into.push(letter),
+/// Appends `content` to `output`, escaped. Control characters are invalid in markup and become
+/// U+FFFD.
+fn escape(content: &str, output: &mut String) {
+    for character in content.chars() {
+        match character {
+            '&' => output.push_str("&amp;"),
+            '<' => output.push_str("&lt;"),
+            '>' => output.push_str("&gt;"),
+            '"' => output.push_str("&quot;"),
+            '\'' => output.push_str("&#39;"),
+            '\n' | '\t' => output.push(character),
+            character if character.is_control() => output.push('\u{fffd}'),
+            character => output.push(character),
         }
     }
 }

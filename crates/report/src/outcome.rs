@@ -1,4 +1,4 @@
-//! Describes outcomes of tasks in words.
+//! Human-readable descriptions of task outcomes.
 
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Failure;
@@ -7,7 +7,7 @@ pub use muster_proto::text::failure_text::{describe_failure, describe_outcome};
 /// Describes why a group of tasks failed, given its first task. A cause that names a predecessor is
 /// marked as an example, because the other tasks may have different predecessors.
 pub fn describe_group(first: &TaskRecord, tasks: u64) -> String {
-    let why = first
+    let reason = first
         .failure
         .as_ref()
         .map(describe_failure)
@@ -16,14 +16,14 @@ pub fn describe_group(first: &TaskRecord, tasks: u64) -> String {
         first.failure,
         Some(Failure::Dependency(_) | Failure::OutputGone(..))
     );
-    let example = if names_a_task && tasks > 1 {
+    let prefix = if names_a_task && tasks > 1 {
         "for example: "
     } else {
         ""
     };
     match first.repaired {
-        0 => format!("{example}{why}"),
-        all if all == tasks => format!("repaired: {example}{why}"),
-        some => format!("{some} repaired: {example}{why}"),
+        0 => format!("{prefix}{reason}"),
+        all if all == tasks => format!("repaired: {prefix}{reason}"),
+        repaired => format!("{repaired} repaired: {prefix}{reason}"),
     }
 }

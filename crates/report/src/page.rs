@@ -7,11 +7,11 @@ use crate::markup::{Markup, all, tag, text};
 pub struct Headline {
     /// The number with its unit.
     pub number: String,
-    /// The meaning of the number.
+    /// The label of the number.
     pub what: String,
 }
 
-/// Returns a page as text: the title, `lead` below it, then `sections`.
+/// Renders a complete HTML document: the title, the introductory paragraph `lead`, then `sections`.
 ///
 /// The page's content security policy forbids scripts and external resources.
 pub fn page(title: &str, lead: &str, sections: impl IntoIterator<Item = Markup>) -> String {
@@ -43,7 +43,7 @@ fn meta(name: &str, content: &str) -> Markup {
 /// Returns a server-rendered page with `navigation` above the sections. The script `/live.js` keeps
 /// the sections up to date.
 ///
-/// The server sends the content security policy.
+/// The page has no content security policy tag, because the server sends the policy.
 pub fn live_page(title: &str, navigation: Markup, sections: Markup) -> String {
     let head = tag("head").holding([
         tag("meta").with("charset", "utf-8").empty(),
@@ -65,10 +65,10 @@ pub fn live_page(title: &str, navigation: Markup, sections: Markup) -> String {
     format!("<!doctype html>\n{}", html.as_str())
 }
 
-/// The styles of every page.
+/// The style sheet shared by all pages.
 pub const STYLES: &str = RULES;
 
-/// Makes a section with a heading, by which screen readers navigate.
+/// Renders a section with a heading, which screen readers use for navigation.
 pub fn section(heading: &str, parts: impl IntoIterator<Item = Markup>) -> Markup {
     tag("section").holding([tag("h2").text(heading), all(parts)])
 }
@@ -89,7 +89,7 @@ pub fn headlines(numbers: &[Headline]) -> Markup {
     tag("dl").with("class", "headlines").holding(items)
 }
 
-/// Lists claims with their checks.
+/// Renders a list of statements, each marked with the result of checking it.
 pub fn checks<'a>(sentences: impl IntoIterator<Item = (CheckResult, &'a str)>) -> Markup {
     let items = sentences.into_iter().map(|(check, sentence)| {
         let class = match check {
@@ -110,12 +110,12 @@ pub fn checks<'a>(sentences: impl IntoIterator<Item = (CheckResult, &'a str)>) -
 pub enum CheckResult {
     Ok,
     NotOk,
-    /// The data do not suffice for a result.
+    /// There is not enough data to decide.
     Open,
 }
 
 impl CheckResult {
-    /// Returns the check in a word or two, for pages and terminals.
+    /// Returns a short label for the result.
     pub fn word(self) -> &'static str {
         match self {
             CheckResult::Ok => "ok",
@@ -125,7 +125,7 @@ impl CheckResult {
     }
 }
 
-/// Forbids everything but the page's own styles.
+/// The content security policy, which allows only inline styles.
 const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'";
 

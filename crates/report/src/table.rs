@@ -7,20 +7,18 @@ use crate::csv;
 use crate::markup::{Markup, all, tag};
 use crate::text_table::{Align, align_columns};
 
-/// A table: its first column names the rows, the others hold numbers.
+/// A table of text cells. The first column holds the row headings.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Table {
     pub caption: String,
-    /// The names of the columns.
     pub columns: Vec<String>,
     /// The rows, with a cell for each column.
     pub rows: Vec<Vec<String>>,
-    /// The addresses to which cells link on a page, by row and column.
+    /// Link targets for the HTML output, keyed by row and column.
     pub links: BTreeMap<(usize, usize), String>,
 }
 
 impl Table {
-    /// Makes a table without rows.
     pub fn new<S: Into<String>>(
         caption: impl Into<String>,
         columns: impl IntoIterator<Item = S>,
@@ -37,7 +35,7 @@ impl Table {
         self.rows.push(cells.into_iter().map(Into::into).collect());
     }
 
-    /// Makes a cell a link on a page.
+    /// Turns a cell into a link in the HTML output.
     pub fn link(&mut self, row: usize, column: usize, address: String) {
         self.links.insert((row, column), address);
     }
@@ -46,11 +44,11 @@ impl Table {
     fn kind(&self, column: usize) -> ColumnKind {
         let cells = || self.rows.iter().filter_map(|row| row.get(column));
         let is_number = |cell: &String| {
-            let begin = cell
+            let first_char = cell
                 .trim_start_matches(['-', '\u{2212}', '<', '+'])
                 .chars()
                 .next();
-            begin.is_none_or(|letter| letter.is_ascii_digit() || letter == '\u{2013}')
+            first_char.is_none_or(|character| character.is_ascii_digit() || character == '\u{2013}')
         };
         if cells().any(|cell| cell.chars().count() > WORDS_MIN) {
             ColumnKind::Words
@@ -61,7 +59,7 @@ impl Table {
         }
     }
 
-    /// Returns the table for a page.
+    /// Renders the table as HTML.
     pub fn html(&self) -> Markup {
         let kinds = (0..self.columns.len()).map(|column| self.kind(column));
         let classes: Vec<Option<&str>> = kinds.map(ColumnKind::class).collect();
@@ -91,7 +89,7 @@ impl Table {
             tag("thead").holding([head]),
             tag("tbody").holding([all(rows)]),
         ]);
-        // Wide tables scroll on small screens, and a scrollable region needs keyboard focus.
+        // Wide tables scroll on small screens, so make them focusable for keyboard users.
         tag("div")
             .with("class", "table")
             .with("tabindex", "0")
@@ -111,7 +109,7 @@ impl Table {
         format!("{}\n{}", self.caption, indented.collect::<String>())
     }
 
-    /// Returns the columns for a terminal. Text is aligned left, numbers right.
+    /// Renders the table for a terminal, without its caption. Text is aligned left, numbers right.
     pub fn columns_plain(&self) -> String {
         self.align(|kind| kind != ColumnKind::Numbers)
     }
@@ -137,7 +135,7 @@ enum ColumnKind {
     /// Aligned right.
     Numbers,
     Names,
-    /// Sentences or command lines, which need several lines.
+    /// Sentences or command lines, which may wrap.
     Words,
 }
 
@@ -167,8 +165,8 @@ mod tests {
 
     #[test]
     fn columns_line_up_in_a_terminal() {
-        let wanted = "Energies\n  T       mean\n  0.55   -84.0\n  <0.9>   -2.1\n";
-        assert_eq!(table().plain(), wanted);
+        let expected = "Energies\n  T       mean\n  0.55   -84.0\n  <0.9>   -2.1\n";
+        assert_eq!(table().plain(), expected);
     }
 
     #[test]

@@ -13,23 +13,20 @@ pub struct TextTable<const N: usize> {
     rows: Vec<[String; N]>,
 }
 
-/// The side at which the cells of a column line up.
+/// Column alignment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Align {
-    /// For texts.
     Left,
-    /// For numbers.
     Right,
 }
 
 impl<const N: usize> TextTable<N> {
-    /// Makes a table without rows.
     pub fn new(alignment: [Align; N]) -> TextTable<N> {
         let rows = Vec::new();
         TextTable { alignment, rows }
     }
 
-    /// Adds a row, which may be the head. Control characters are escaped.
+    /// Adds a header or data row. Control characters are escaped.
     pub fn row(&mut self, cells: [&dyn Display; N]) {
         let cells = cells.map(|cell| escape_control(&cell.to_string()));
         self.rows.push(cells);
@@ -76,11 +73,11 @@ mod tests {
         table.row([&"site", &"cores", &"foremen"]);
         table.row([&"日本", &7, &""]);
         table.row([&"a\u{7}-long-name", &123_456, &"f g"]);
-        let wanted = "\
+        let expected = "\
 site               cores  foremen
 日本                   7
 a\\u{7}-long-name  123456  f g
 ";
-        assert_eq!(table.to_string(), wanted);
+        assert_eq!(table.to_string(), expected);
     }
 }

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use crate::history::{Event, parse_event};
 
-/// The runs of tasks.
+/// Collects the start and end time of each ended task.
 #[derive(Debug, Default)]
 pub struct Timeline {
-    /// By site and worker.
+    /// Task runs, keyed by site and worker.
     runs: BTreeMap<(String, String), Vec<Run>>,
 }
 
@@ -57,13 +57,14 @@ impl Timeline {
                 json!({"ph": "M", "pid": process, "name": "process_name", "args": {"name": name}}),
             );
             runs.sort_by_key(|run| (run.begin_ms, run.end_ms));
-            // The end of the last run in each row.
+            // Put each run in the first free row. `rows` holds the time at which each row becomes
+            // free.
             let mut rows: Vec<u64> = Vec::new();
             for run in runs {
-                let free = rows
+                let free_row = rows
                     .iter()
                     .position(|busy_until| *busy_until <= run.begin_ms);
-                let row = free.unwrap_or_else(|| {
+                let row = free_row.unwrap_or_else(|| {
                     rows.push(0);
                     rows.len() - 1
                 });
@@ -96,8 +97,8 @@ mod tests {
                 r#"{{"event":"task_ended","task":1,"state":"done",{times},"wall":2000000}}"#
             ));
         }
-        let written: Value = serde_json::from_str(&timeline.to_json()).expect("JSON");
-        assert_eq!(written["traceEvents"][2]["ts"], json!(0));
+        let trace: Value = serde_json::from_str(&timeline.to_json()).expect("JSON");
+        assert_eq!(trace["traceEvents"][2]["ts"], json!(0));
     }
 
     #[test]
@@ -109,8 +110,8 @@ mod tests {
             ));
         }
         timeline.add_line(r#"{"event":"tasks_submitted","first":1}"#);
-        let written: Value = serde_json::from_str(&timeline.to_json()).expect("JSON");
-        let runs = written["traceEvents"].as_array().expect("a list");
+        let trace: Value = serde_json::from_str(&timeline.to_json()).expect("JSON");
+        let runs = trace["traceEvents"].as_array().expect("a list");
         let rows: Vec<&Value> = runs[1..].iter().map(|run| &run["tid"]).collect();
         assert_eq!(rows, [&json!(1), &json!(2), &json!(1)]);
         assert_eq!(

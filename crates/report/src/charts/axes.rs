@@ -3,7 +3,7 @@
 use super::scale::{Scale, Ticks};
 use crate::markup::{Markup, all, px, tag};
 
-/// A rectangle of a figure with a scale along its bottom and its left side.
+/// A rectangular plot area with an x scale and a y scale.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Axes {
     /// The left edge, in pixels.
@@ -14,9 +14,8 @@ pub struct Axes {
     pub width: f64,
     /// The height in pixels.
     pub height: f64,
-    /// The scale along the bottom.
     pub x: Scale,
-    /// The scale along the left side, with the low end at the bottom.
+    /// The vertical scale, with the low end at the bottom.
     pub y: Scale,
 }
 
@@ -66,15 +65,15 @@ impl Axes {
         all(marks.chain([self.left_title(title)]))
     }
 
-    /// Draws the title of the left axis, upright and outside the plot area.
+    /// Draws the title of the left axis, rotated by 90 degrees and outside the plot area.
     pub fn left_title(&self, title: &str) -> Markup {
         let (x, y) = (AXIS_TITLE_X_PX, self.top + self.height / 2.0);
-        let words = tag("text")
+        let title_text = tag("text")
             .with("class", "axis")
             .with("text-anchor", "middle")
             .at("x", x)
             .at("y", y);
-        words
+        title_text
             .with("transform", format!("rotate(-90 {} {})", px(x), px(y)))
             .text(title)
     }
@@ -96,14 +95,14 @@ impl Axes {
                     .text(ticks.label(*number)),
             ])
         });
-        let words = tag("text")
+        let title_text = tag("text")
             .with("class", "axis")
             .with("text-anchor", "middle");
-        let words = words
+        let title_text = title_text
             .at("x", self.left + self.width / 2.0)
             .at("y", bottom + 42.0)
             .text(title);
-        all(marks.chain([self.baseline(), words]))
+        all(marks.chain([self.baseline(), title_text]))
     }
 
     /// Draws the line along the bottom.

@@ -16,7 +16,7 @@ pub struct ErrorBarPlot {
     pub description: String,
     pub x_title: String,
     pub y_title: String,
-    /// From left to right.
+    /// The points, ordered from left to right.
     pub points: Vec<Point>,
 }
 
@@ -31,7 +31,7 @@ pub struct Point {
 
 impl ErrorBarPlot {
     pub fn draw(&self, id: &'static str) -> Figure {
-        let ends = |point: &Point| [point.mean - point.deviation, point.mean + point.deviation];
+        let bar_ends = |point: &Point| [point.mean - point.deviation, point.mean + point.deviation];
         let xs = || self.points.iter().map(|point| point.x);
         let margin = 0.04 * xs().fold(0.0, f64::max);
         let axes = Axes {
@@ -43,7 +43,7 @@ impl ErrorBarPlot {
                 xs().fold(f64::INFINITY, f64::min) - margin,
                 xs().fold(0.0, f64::max) + margin,
             ),
-            y: Scale::around(self.points.iter().flat_map(ends)),
+            y: Scale::around(self.points.iter().flat_map(bar_ends)),
         };
         let line = style::path(self.points.iter().map(|point| axes.at(point.x, point.mean)));
         Figure {

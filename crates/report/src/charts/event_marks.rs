@@ -1,4 +1,4 @@
-//! Events as letters above a chart, and the list that explains the letters.
+//! Marks events with letters above a chart, and renders the key that explains the letters.
 
 use super::axes::Axes;
 use super::style;
@@ -11,7 +11,7 @@ pub struct EventMark {
     pub at: f64,
     /// One or two letters.
     pub label: String,
-    /// The event with its time.
+    /// What happened and when.
     pub description: String,
 }
 
@@ -23,17 +23,17 @@ pub const HEIGHT_PX: f64 = 52.0;
 /// Events beyond [`LETTERS_MAX`] have no letter.
 pub fn draw(marks: &[EventMark], axes: &Axes, bottom: f64) -> Markup {
     let marks = &marks[..marks.len().min(LETTERS_MAX)];
-    let wanted: Vec<f64> = marks.iter().map(|mark| axes.x_at(mark.at)).collect();
-    let places = style::spread_labels(&wanted, LETTER_GAP_PX, axes.right());
+    let event_xs: Vec<f64> = marks.iter().map(|mark| axes.x_at(mark.at)).collect();
+    let label_xs = style::spread_labels(&event_xs, LETTER_GAP_PX, axes.right());
     let y = axes.top - 36.0;
-    all(wanted
+    all(event_xs
         .iter()
-        .zip(places)
+        .zip(label_xs)
         .zip(marks)
-        .map(|((x, place), mark)| {
-            let line = style::path([(place, y + 10.0), (*x, axes.top - 6.0), (*x, bottom)]);
-            let circle = tag("circle").with("class", "letter").at("cx", place);
-            let letter = tag("text").with("class", "letter").at("x", place);
+        .map(|((x, label_x), mark)| {
+            let line = style::path([(label_x, y + 10.0), (*x, axes.top - 6.0), (*x, bottom)]);
+            let circle = tag("circle").with("class", "letter").at("cx", label_x);
+            let letter = tag("text").with("class", "letter").at("x", label_x);
             all([
                 tag("path").with("class", "event").with("d", line).empty(),
                 circle.at("cy", y).at("r", 11.0).empty(),
@@ -59,14 +59,14 @@ pub fn letter(n: usize) -> String {
     letter.map_or_else(|| (n + 1).to_string(), |n| char::from(b'A' + n).to_string())
 }
 
-/// Cuts a label to what fits into the circle.
+/// Truncates a label so that it fits in its circle.
 fn short(label: &str) -> String {
     label.chars().take(2).collect()
 }
 
 const LETTER_GAP_PX: f64 = 26.0;
 
-/// Letters that fit above axes of 840 pixels.
+/// Maximum number of letters, chosen to fit above a plot that is 840 pixels wide.
 const LETTERS_MAX: usize = 32;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! A figure: an SVG drawing with a title and a description, for a page or for a file of its own.
+//! An SVG drawing with a title and a description, which can be embedded in a page or saved as a
+//! file.
 
 use crate::markup::{Markup, px, tag, text};
 use crate::table::Table;
@@ -29,7 +30,7 @@ impl Figure {
             text(" "),
             text(&self.description),
         ]);
-        // Wide drawings scroll on small screens, and a scrollable region needs keyboard focus.
+        // Wide drawings scroll on small screens, so make them focusable for keyboard users.
         let frame = tag("div");
         let frame = if self.width > SHRINK_WIDTH_MAX_PX {
             frame.with("class", "drawing wide").with("tabindex", 0)

@@ -1,4 +1,5 @@
-//! A line plot of means with intervals. An axis is logarithmic if its values span a wide range.
+//! A line plot of means with confidence intervals. An axis is logarithmic if its values span a wide
+//! range.
 
 use super::axes::Axes;
 use super::figure::Figure;
@@ -13,11 +14,11 @@ use crate::table::Table;
 pub struct LinePlot {
     pub x_title: String,
     pub y_title: String,
-    /// Each line with its name, from left to right.
+    /// The name and points of each line. Points are ordered from left to right.
     pub lines: Vec<(String, Vec<IntervalPoint>)>,
 }
 
-/// A mean with its interval.
+/// A mean with its confidence interval.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct IntervalPoint {
     pub x: f64,
@@ -33,14 +34,14 @@ struct Axis {
 }
 
 impl Axis {
-    /// Chooses a scale for `means` that also covers the upper interval bounds in `ends`.
-    fn of(means: impl Iterator<Item = f64>, ends: impl Iterator<Item = f64>) -> Axis {
-        let (low, high) = means.fold((f64::INFINITY, 0.0_f64), |all, mean| {
-            (all.0.min(mean), all.1.max(mean))
+    /// Chooses a scale for `means` that also covers the upper interval bounds in `upper_bounds`.
+    fn of(means: impl Iterator<Item = f64>, upper_bounds: impl Iterator<Item = f64>) -> Axis {
+        let (low, high) = means.fold((f64::INFINITY, 0.0_f64), |range, mean| {
+            (range.0.min(mean), range.1.max(mean))
         });
         let (is_logarithmic, top) = (
             low > 0.0 && high >= LOGARITHMIC_RATIO * low,
-            ends.fold(high, f64::max),
+            upper_bounds.fold(high, f64::max),
         );
         let scale = if is_logarithmic {
             Scale::new(low.log10().floor(), top.log10().ceil())
@@ -77,12 +78,12 @@ impl LinePlot {
         let x = Axis::of(points().map(|point| point.x), std::iter::empty());
         let tops = points().map(|point| point.mean + point.half_width);
         let y = Axis::of(points().map(|point| point.mean), tops);
-        let named = self
+        let named_lines = self
             .lines
             .iter()
             .enumerate()
             .filter(|(_, line)| !line.0.is_empty());
-        let entries = Vec::from_iter(named.map(|(n, line)| LegendEntry {
+        let entries = Vec::from_iter(named_lines.map(|(n, line)| LegendEntry {
             label: line.0.clone(),
             style: SeriesStyle::Line(n),
         }));
@@ -105,7 +106,7 @@ impl LinePlot {
             &title,
             ["line", &self.x_title, &self.y_title, "half of the interval"],
         );
-        let at = |point: &IntervalPoint, side: f64| {
+        let to_pixels = |point: &IntervalPoint, side: f64| {
             axes.at(
                 x.place(point.x),
                 y.place(point.mean + side * point.half_width),
@@ -113,15 +114,15 @@ impl LinePlot {
         };
         for (n, (name, points)) in self.lines.iter().enumerate() {
             elements.push(
-                SeriesStyle::Line(n).line(style::path(points.iter().map(|point| at(point, 0.0)))),
+                SeriesStyle::Line(n).line(style::path(points.iter().map(|point| to_pixels(point, 0.0)))),
             );
             for point in points {
                 let bar = tag("path").with("class", format!("line {}", style::color_class(n)));
                 elements.push(
-                    bar.with("d", style::path([at(point, -1.0), at(point, 1.0)]))
+                    bar.with("d", style::path([to_pixels(point, -1.0), to_pixels(point, 1.0)]))
                         .empty(),
                 );
-                let (left, top) = at(point, 0.0);
+                let (left, top) = to_pixels(point, 0.0);
                 elements.push(style::marker(n, left, top));
                 values.push([
                     name.clone(),

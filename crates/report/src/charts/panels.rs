@@ -1,5 +1,5 @@
-//! A chart of panels that share their bottom axis: series over time or over a parameter, with
-//! lettered events.
+//! A chart of vertically stacked panels that share an x axis, which shows time or a parameter.
+//! Events are marked with letters.
 
 use std::ops::Range;
 
@@ -15,7 +15,7 @@ use crate::table::Table;
 /// The maximum number of rows in the chart's data table.
 const TABLE_ROWS_MAX: usize = 24;
 
-/// Panels with one bottom axis, from top to bottom.
+/// Panels that share an x axis, ordered from top to bottom.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Panels {
     pub title: String,
@@ -34,7 +34,7 @@ pub struct Panel {
     pub series: Vec<Series>,
 }
 
-/// The style of the series of a panel.
+/// How a panel draws its series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PanelStyle {
     /// Hatched step functions, stacked. A value holds until the next point; the last point only ends the series. All
@@ -53,7 +53,7 @@ pub enum PanelStyle {
 pub struct Series {
     /// The name in the legend.
     pub name: String,
-    /// From left to right.
+    /// The `(x, y)` points, ordered from left to right.
     pub points: Vec<(f64, f64)>,
 }
 
@@ -64,12 +64,12 @@ impl Panels {
             0 | 1 => (Markup::default(), 0.0),
             _ => style::legend(id, &entries, LEFT_PX, 4.0, WIDTH_PX),
         };
-        let letters = if self.events.is_empty() {
+        let events_height = if self.events.is_empty() {
             0.0
         } else {
             event_marks::HEIGHT_PX
         };
-        let all_axes = self.all_axes(legend_height + letters + 14.0);
+        let all_axes = self.all_axes(legend_height + events_height + 14.0);
         let bottom = all_axes.last().map_or(0.0, Axes::bottom);
         let mut elements = vec![style::hatch_patterns(id, entries.len()), legend];
         let mut first_series = 0;
@@ -94,7 +94,7 @@ impl Panels {
         }
     }
 
-    /// Returns the value of each series at some of the positions.
+    /// Builds the data table by sampling each series at up to `TABLE_ROWS_MAX` x positions.
     fn values(&self) -> Table {
         let series = || self.panels.iter().flat_map(|panel| &panel.series);
         let names = series().map(|series| &series.name);
@@ -105,8 +105,8 @@ impl Panels {
             .collect();
         positions.sort_by(f64::total_cmp);
         positions.dedup();
-        let every = positions.len().div_ceil(TABLE_ROWS_MAX).max(1);
-        for &at in positions.iter().rev().step_by(every).rev() {
+        let stride = positions.len().div_ceil(TABLE_ROWS_MAX).max(1);
+        for &at in positions.iter().rev().step_by(stride).rev() {
             let cells = series().map(|series| {
                 let before = series.points.iter().rfind(|point| point.0 <= at);
                 before.map_or_else(String::new, |point| number(point.1))
@@ -134,7 +134,8 @@ impl Panels {
         all_axes.collect()
     }
 
-    /// Returns the bottom scale. It begins at zero, except for parameters, which have markers.
+    /// Returns the x scale. It starts at zero unless all panels use markers, as plots over a
+    /// parameter do.
     fn x_scale(&self) -> Scale {
         let xs = || {
             let panels = self.panels.iter().flat_map(|panel| &panel.series);
@@ -209,17 +210,17 @@ impl Panel {
         match self.style {
             PanelStyle::StackedAreas => self.areas(id, axes, first),
             PanelStyle::Phases => all(self.series.iter().map(|series| {
-                let places = series.points.iter().map(|at| axes.at(at.0, at.1));
-                SeriesStyle::of_phase(&series.name).line(style::path(places))
+                let pixels = series.points.iter().map(|at| axes.at(at.0, at.1));
+                SeriesStyle::of_phase(&series.name).line(style::path(pixels))
             })),
             PanelStyle::Lines | PanelStyle::LinesAndMarkers => {
                 all(self.series.iter().enumerate().map(|(n, series)| {
-                    let places: Vec<_> =
+                    let pixels: Vec<_> =
                         series.points.iter().map(|at| axes.at(at.0, at.1)).collect();
                     let line =
-                        SeriesStyle::Line(first + n).line(style::path(places.iter().copied()));
+                        SeriesStyle::Line(first + n).line(style::path(pixels.iter().copied()));
                     let is_marked = self.style == PanelStyle::LinesAndMarkers;
-                    let marked = places.into_iter().filter(|_| is_marked);
+                    let marked = pixels.into_iter().filter(|_| is_marked);
                     let marks = marked.map(|at| style::marker(first + n, at.0, at.1));
                     all([line].into_iter().chain(marks))
                 }))
@@ -231,10 +232,10 @@ impl Panel {
         let mut below: Vec<f64> = Vec::new();
         let areas = self.series.iter().enumerate().map(|(n, series)| {
             let values: Vec<f64> = series.points.iter().map(|point| point.1).collect();
-            let under = add(&vec![0.0; values.len()], &below);
+            let lower_edge = add(&vec![0.0; values.len()], &below);
             below = add(&below, &values);
             let outlines: String = nonzero_ranges(&values)
-                .map(|steps| outline(axes, series, &under, &below, steps))
+                .map(|steps| outline(axes, series, &lower_edge, &below, steps))
                 .collect();
             if outlines.is_empty() {
                 Markup::default()
@@ -248,7 +249,7 @@ impl Panel {
 
 /// Returns the ranges of consecutive steps whose value is not zero; only these are outlined.
 fn nonzero_ranges(values: &[f64]) -> impl Iterator<Item = Range<usize>> {
-    // The last point only ends the last step.
+    // The last point marks the end of the last step, so there is one step fewer than points.
     let steps = values.len().saturating_sub(1);
     let ranges = values[..steps].chunk_by(|a, b| (*a == 0.0) == (*b == 0.0));
     let mut from = 0;
@@ -262,18 +263,18 @@ fn nonzero_ranges(values: &[f64]) -> impl Iterator<Item = Range<usize>> {
         .map(|(range, _)| range)
 }
 
-/// Returns the outline of some steps of a layer.
+/// Returns the closed SVG path around a range of steps in one stacked layer.
 fn outline(
     axes: &Axes,
     series: &Series,
-    under: &[f64],
-    above: &[f64],
+    lower_edge: &[f64],
+    upper_edge: &[f64],
     steps: Range<usize>,
 ) -> String {
     let ends = steps.start..=steps.end;
     let points = &series.points[ends.clone()];
-    let edge = step_corners(points, &above[ends.clone()]);
-    let back = step_corners(points, &under[ends]).into_iter().rev();
+    let edge = step_corners(points, &upper_edge[ends.clone()]);
+    let back = step_corners(points, &lower_edge[ends]).into_iter().rev();
     let corners = edge.into_iter().chain(back);
     style::path(corners.map(|point| axes.at(point.0, point.1))) + "Z"
 }
@@ -286,10 +287,10 @@ fn step_corners(points: &[(f64, f64)], heights: &[f64]) -> Vec<(f64, f64)> {
 }
 
 /// Adds two series element by element; missing elements are zero.
-fn add(some: &[f64], more: &[f64]) -> Vec<f64> {
+fn add(left: &[f64], right: &[f64]) -> Vec<f64> {
     let at = |values: &[f64], n: usize| values.get(n).copied().unwrap_or(0.0);
-    let count = some.len().max(more.len());
-    (0..count).map(|n| at(some, n) + at(more, n)).collect()
+    let count = left.len().max(right.len());
+    (0..count).map(|n| at(left, n) + at(right, n)).collect()
 }
 
 const LEFT_PX: f64 = 72.0;
@@ -331,7 +332,7 @@ mod tests {
         let panels = panels(PanelStyle::StackedAreas);
         assert_eq!(panels.panels[0].maximum(), 4.0);
         let drawn = panels.draw("w").html();
-        // Two layers, and three entries in the legend.
+        // Expect two layers and three legend entries.
         assert_eq!(
             drawn.as_str().matches("class=\"area").count(),
             5,

@@ -17,7 +17,7 @@ pub struct PercentileChart {
     pub x_title: String,
     /// The names of the percentiles, in ascending order.
     pub names: Vec<String>,
-    /// From top to bottom.
+    /// The rows, ordered from top to bottom.
     pub rows: Vec<PercentileRow>,
     /// Values at which a dashed line crosses all rows. The description says what they mean.
     pub limits: Vec<f64>,
@@ -26,7 +26,7 @@ pub struct PercentileChart {
 /// The percentiles of one distribution.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PercentileRow {
-    /// The name left of the row.
+    /// The label to the left of the row.
     pub name: String,
     /// A value for each percentile. Zero is drawn at the left edge.
     pub values: Vec<f64>,
@@ -34,8 +34,8 @@ pub struct PercentileRow {
 
 impl PercentileChart {
     pub fn draw(&self, id: &'static str) -> Figure {
-        let letters = self.rows.iter().map(|row| row.name.chars().count()).max();
-        let left = 40.0 + letters.unwrap_or(0) as f64 * style::CHARACTER_WIDTH_PX;
+        let longest_name = self.rows.iter().map(|row| row.name.chars().count()).max();
+        let left = 40.0 + longest_name.unwrap_or(0) as f64 * style::CHARACTER_WIDTH_PX;
         let count = self.rows.len().max(1) as f64;
         let axes = Axes {
             left,
@@ -49,7 +49,7 @@ impl PercentileChart {
             let y = axes.top + ROW_PX * (n as f64 + 0.5);
             draw(&axes, row, y)
         });
-        // `powers` writes the labels.
+        // Draw the axis without ticks, because `powers` draws the labels.
         let mut no_ticks = axes.x.ticks(1);
         no_ticks.at.clear();
         Figure {
@@ -81,7 +81,7 @@ impl PercentileChart {
         table
     }
 
-    /// Returns the range of the values' exponents of ten.
+    /// Returns the x scale: the range of base-10 exponents that covers all values and limits.
     fn exponents(&self) -> Scale {
         let values = self
             .rows
@@ -91,8 +91,8 @@ impl PercentileChart {
         let exponents = values
             .filter(|value| value.is_finite() && **value > 0.0)
             .map(|value| value.log10().clamp(-EXPONENT_MAX, EXPONENT_MAX));
-        let (low, high) = exponents.fold((f64::INFINITY, f64::NEG_INFINITY), |ends, at| {
-            (ends.0.min(at), ends.1.max(at))
+        let (low, high) = exponents.fold((f64::INFINITY, f64::NEG_INFINITY), |range, at| {
+            (range.0.min(at), range.1.max(at))
         });
         Scale::new(low.floor(), high.ceil())
     }
@@ -100,10 +100,10 @@ impl PercentileChart {
     fn legend(&self, left: f64) -> Markup {
         let mut x = left;
         all(self.names.iter().enumerate().map(|(n, name)| {
-            let words = tag("text").at("x", x + 12.0).at("y", 18.5).text(name);
-            let piece = all([style::marker(n, x, 14.0), words]);
+            let label = tag("text").at("x", x + 12.0).at("y", 18.5).text(name);
+            let entry = all([style::marker(n, x, 14.0), label]);
             x += 40.0 + name.chars().count() as f64 * style::CHARACTER_WIDTH_PX;
-            piece
+            entry
         }))
     }
 }
@@ -137,7 +137,7 @@ fn powers(axes: &Axes) -> Markup {
 fn draw(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
     let name = tag("text").with("class", "tick").with("text-anchor", "end");
     let name = name.at("x", axes.left - 14.0).at("y", y + 4.5);
-    let place = |value: f64| {
+    let to_pixels = |value: f64| {
         let exponent = if value > 0.0 {
             value.log10()
         } else {
@@ -145,15 +145,15 @@ fn draw(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
         };
         (axes.x_at(exponent.clamp(axes.x.low, axes.x.high)), y)
     };
-    let places: Vec<_> = row.values.iter().map(|value| place(*value)).collect();
+    let points: Vec<_> = row.values.iter().map(|value| to_pixels(*value)).collect();
     let line = tag("path").with("class", "line faint");
-    let marks = places
+    let marks = points
         .iter()
         .enumerate()
         .map(|(n, at)| style::marker(n, at.0, at.1));
     all([
         name.text(&row.name),
-        line.with("d", style::path(places.iter().copied())).empty(),
+        line.with("d", style::path(points.iter().copied())).empty(),
     ]
     .into_iter()
     .chain(marks))

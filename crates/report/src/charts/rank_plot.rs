@@ -1,4 +1,5 @@
-//! A rank plot: which replica had which rank, round by round.
+//! Plots a replica exchange simulation: each replica's rank on the temperature ladder, round by
+//! round.
 
 use super::axes::Axes;
 use super::figure::Figure;
@@ -7,7 +8,7 @@ use super::style::{self, LegendEntry, SeriesStyle};
 use crate::markup::{Markup, all, px, tag};
 use crate::table::Table;
 
-/// Replicas on ranks, one on each rank in every round.
+/// One line per replica. In every round, each rank is held by exactly one replica.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RankPlot {
     pub title: String,
@@ -77,7 +78,7 @@ impl RankPlot {
         table
     }
 
-    /// Returns the replicas that are emphasized.
+    /// Returns the indices of the first and last replica, which are drawn in bold.
     fn emphasized(&self) -> Vec<usize> {
         let last = self.paths.len().saturating_sub(1);
         if last == 0 { vec![0] } else { vec![0, last] }
@@ -85,7 +86,7 @@ impl RankPlot {
 
     fn entries(&self) -> Vec<LegendEntry> {
         let names = ["started coldest", "started hottest"];
-        let marked =
+        let highlighted =
             self.emphasized()
                 .into_iter()
                 .zip(names)
@@ -98,7 +99,7 @@ impl RankPlot {
             label: "the others, numbered at both ends".to_owned(),
             style: SeriesStyle::FaintLine,
         };
-        marked.chain([others]).collect()
+        highlighted.chain([others]).collect()
     }
 
     fn rows(&self, axes: &Axes) -> Markup {
@@ -118,13 +119,13 @@ impl RankPlot {
     }
 
     fn emphasized_last(&self) -> impl Iterator<Item = usize> + use<> {
-        let marked = self.emphasized();
+        let highlighted = self.emphasized();
         let last = self.paths.len();
         let others = (0..last).filter({
-            let marked = marked.clone();
-            move |replica| !marked.contains(replica)
+            let highlighted = highlighted.clone();
+            move |replica| !highlighted.contains(replica)
         });
-        others.chain(marked).filter(move |replica| *replica < last)
+        others.chain(highlighted).filter(move |replica| *replica < last)
     }
 
     fn path(&self, axes: &Axes, replica: usize) -> Markup {
@@ -133,21 +134,21 @@ impl RankPlot {
             .enumerate()
             .map(|(round, rank)| axes.at(round as f64, *rank as f64))
             .collect();
-        let place = self
+        let highlight_index = self
             .emphasized()
             .iter()
             .position(|emphasized| *emphasized == replica);
-        let (style, class) = place.map_or((SeriesStyle::FaintLine, "tick"), |n| {
+        let (style, class) = highlight_index.map_or((SeriesStyle::FaintLine, "tick"), |n| {
             (SeriesStyle::StrongLine(n), "direct")
         });
-        let number = |(x, y): (f64, f64), anchor: &str| {
+        let replica_label = |(x, y): (f64, f64), anchor: &str| {
             let label = tag("text").with("class", class).with("text-anchor", anchor);
             label.at("x", x).at("y", y + 4.5).text(replica)
         };
         let ends = points.first().zip(points.last()).map(|(first, last)| {
             all([
-                number((first.0 - 8.0, first.1), "end"),
-                number((last.0 + 8.0, last.1), "start"),
+                replica_label((first.0 - 8.0, first.1), "end"),
+                replica_label((last.0 + 8.0, last.1), "start"),
             ])
         });
         all([style.line(curve(&points))].into_iter().chain(ends))
@@ -199,8 +200,8 @@ mod tests {
         let figure = plot.draw("walks").html();
         let figure = figure.as_str();
         for replica in 0..3 {
-            let named = figure.matches(&format!(">{replica}</text>")).count();
-            assert!(named >= 2, "{replica}: {figure}");
+            let label_count = figure.matches(&format!(">{replica}</text>")).count();
+            assert!(label_count >= 2, "{replica}: {figure}");
         }
         assert_eq!(
             figure.matches("line strong").count(),

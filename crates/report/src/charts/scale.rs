@@ -11,23 +11,23 @@ pub struct Scale {
 /// Ticks at round numbers along an axis.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ticks {
-    /// The numbers, in ascending order.
+    /// The tick positions, in ascending order.
     pub at: Vec<f64>,
     decimals: usize,
-    /// Whether the numbers are logarithms of what the labels show.
+    /// Whether the positions are base-10 logarithms of the labelled values.
     is_logarithmic: bool,
 }
 
 impl Scale {
     /// Makes a scale from `low` to `high`. An empty or invalid range is widened.
     pub fn new(low: f64, high: f64) -> Scale {
-        let whole = low.is_finite() && high.is_finite();
-        let (low, high) = if whole { (low, high) } else { (0.0, 1.0) };
+        let is_finite = low.is_finite() && high.is_finite();
+        let (low, high) = if is_finite { (low, high) } else { (0.0, 1.0) };
         let high = if high > low { high } else { low + 1.0 };
         Scale { low, high }
     }
 
-    /// Makes a scale with round ends that holds all of `numbers`.
+    /// Creates a scale that covers all `numbers` and starts and ends at round values.
     pub fn around(numbers: impl IntoIterator<Item = f64>) -> Scale {
         let ends = numbers
             .into_iter()
@@ -86,17 +86,17 @@ impl Scale {
     }
 
     fn step(&self, count: u32) -> f64 {
-        let rough = (self.high - self.low) / f64::from(count.max(1));
-        let power = 10_f64.powf(rough.log10().floor());
+        let exact_step = (self.high - self.low) / f64::from(count.max(1));
+        let power = 10_f64.powf(exact_step.log10().floor());
         let factor = [1.0, 2.0, 5.0]
             .into_iter()
-            .find(|factor| factor * power >= rough * (1.0 - TOLERANCE));
+            .find(|factor| factor * power >= exact_step * (1.0 - TOLERANCE));
         factor.unwrap_or(10.0) * power
     }
 }
 
 impl Ticks {
-    /// Formats a tick's number with the decimals in which neighbouring ticks differ.
+    /// Formats a tick value with enough decimals to distinguish neighbouring ticks.
     pub fn label(&self, number: f64) -> String {
         if self.is_logarithmic {
             return if number.abs() > 5.0 {
@@ -107,12 +107,12 @@ impl Ticks {
         }
         let decimals = self.decimals;
         // Adding zero turns -0.0 into 0.0.
-        let written = format!("{:.decimals$}", number + 0.0);
-        written.replace('-', "\u{2212}")
+        let formatted = format!("{:.decimals$}", number + 0.0);
+        formatted.replace('-', "\u{2212}")
     }
 }
 
-/// Ticks that fit an axis of a few hundred pixels.
+/// Default number of ticks, suitable for an axis of a few hundred pixels.
 const TICKS_USUAL: u32 = 5;
 
 /// Tolerance, in steps, for the rounding errors of decimal fractions.
@@ -122,10 +122,10 @@ const TOLERANCE: f64 = 1e-9;
 mod tests {
     use super::*;
 
-    fn check(scale: Scale, wanted: &str) {
+    fn check(scale: Scale, expected: &str) {
         let ticks = scale.ticks(5);
         let labels: Vec<_> = ticks.at.iter().map(|at| ticks.label(*at)).collect();
-        assert_eq!(labels.join(" "), wanted, "{scale:?}");
+        assert_eq!(labels.join(" "), expected, "{scale:?}");
     }
 
     #[test]

@@ -15,15 +15,15 @@ pub struct StackedBarChart {
     /// A description of the chart in a sentence or two.
     pub description: String,
     pub x_title: String,
-    /// The names of the segments, from left to right. A single one needs no legend.
+    /// The names of the segments, from left to right. The legend is omitted if there is only one.
     pub segments: Vec<String>,
-    /// From top to bottom.
+    /// The bars, ordered from top to bottom.
     pub rows: Vec<StackedBar>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StackedBar {
-    /// The name left of the bar.
+    /// The label to the left of the bar.
     pub name: String,
     /// The length of each segment.
     pub lengths: Vec<f64>,
@@ -37,8 +37,8 @@ impl StackedBarChart {
             .segments
             .iter()
             .enumerate()
-            .map(|(n, words)| LegendEntry {
-                label: words.clone(),
+            .map(|(n, text)| LegendEntry {
+                label: text.clone(),
                 style: SeriesStyle::Area(n),
             })
             .collect();
@@ -85,15 +85,15 @@ impl StackedBarChart {
         table
     }
 
-    fn longest(&self, words: fn(&StackedBar) -> &str) -> f64 {
-        let letters = self
+    fn longest(&self, label_of: fn(&StackedBar) -> &str) -> f64 {
+        let lengths = self
             .rows
             .iter()
-            .map(|row| short(words(row)).chars().count());
-        letters.max().unwrap_or(0) as f64 * style::CHARACTER_WIDTH_PX
+            .map(|row| short(label_of(row)).chars().count());
+        lengths.max().unwrap_or(0) as f64 * style::CHARACTER_WIDTH_PX
     }
 
-    /// Returns the left edge of the bars, right of all names.
+    /// Returns the x position at which the bars start, leaving space for the longest label.
     fn left(&self) -> f64 {
         (self.longest(|row| &row.name) + 20.0).max(LEFT_MIN_PX)
     }
@@ -101,14 +101,14 @@ impl StackedBarChart {
     fn axes(&self, left: f64, top: f64) -> Axes {
         let right = self.longest(|row| &row.note) * BOLD_FACTOR + 16.0;
         let sums = self.rows.iter().map(|row| row.lengths.iter().sum::<f64>());
-        let most = sums.filter(|sum| sum.is_finite()).fold(0.0, f64::max);
+        let longest_bar = sums.filter(|sum| sum.is_finite()).fold(0.0, f64::max);
         let count = self.rows.len().max(1) as f64;
         Axes {
             left,
             top,
             width: FULL_PX - left - right.max(RIGHT_MIN_PX),
             height: ROW_PX * count,
-            x: Scale::new(0.0, most),
+            x: Scale::new(0.0, longest_bar),
             y: Scale::new(0.0, count),
         }
     }
@@ -142,12 +142,12 @@ fn draw(id: &str, axes: &Axes, row: &StackedBar, middle: f64) -> Markup {
     all(elements)
 }
 
-/// Cuts a text to what fits beside a bar.
-fn short(words: &str) -> String {
-    if words.chars().count() <= LETTERS_MAX {
-        return words.to_owned();
+/// Truncates a label to `LETTERS_MAX` characters.
+fn short(text: &str) -> String {
+    if text.chars().count() <= LETTERS_MAX {
+        return text.to_owned();
     }
-    let start: String = words.chars().take(LETTERS_MAX - 1).collect();
+    let start: String = text.chars().take(LETTERS_MAX - 1).collect();
     start + "\u{2026}"
 }
 
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn segments_follow_each_other_and_long_names_are_cut() {
-        let stacks = StackedBarChart {
+        let chart = StackedBarChart {
             segments: vec!["down".to_owned(), "up".to_owned()],
             rows: vec![StackedBar {
                 name: "x".repeat(500),
@@ -175,7 +175,7 @@ mod tests {
             }],
             ..StackedBarChart::default()
         };
-        let figure = stacks.draw("s").html();
+        let figure = chart.draw("s").html();
         let figure = figure.as_str();
         assert_eq!(
             figure.matches("class=\"area").count(),
@@ -187,15 +187,15 @@ mod tests {
 
     #[test]
     fn empty_and_nan_bars_render() {
-        let odd = StackedBarChart {
+        let with_nan = StackedBarChart {
             rows: vec![StackedBar {
                 lengths: vec![f64::NAN, 0.0],
                 ..StackedBar::default()
             }],
             ..StackedBarChart::default()
         };
-        for stacks in [StackedBarChart::default(), odd] {
-            let figure = stacks.draw("s").html();
+        for chart in [StackedBarChart::default(), with_nan] {
+            let figure = chart.draw("s").html();
             assert!(!figure.as_str().contains("NaN"), "{}", figure.as_str());
         }
     }

@@ -1,8 +1,9 @@
-//! How series look: hatch, dash, marker and colour; and the legend that explains them.
+//! The hatch pattern, dash pattern, marker and colour of each series, and the legend that explains
+//! them.
 
 use crate::markup::{Markup, Tag, all, px, tag};
 
-/// Colours in the style sheet. Further series repeat them with other dashes.
+/// Number of colours in the style sheet. Additional series reuse them with different dash patterns.
 const COLORS: usize = 6;
 
 /// Returns the CSS class with the colour of series `n`.
@@ -19,7 +20,7 @@ fn dash_pattern(n: usize) -> &'static str {
 pub fn hatch_patterns(figure: &str, count: usize) -> Markup {
     let patterns = (0..count).map(|n| {
         let angle = [45, -45, 0, 90][n % 4];
-        let ground = tag("rect")
+        let background = tag("rect")
             .with("class", "ground")
             .at("width", 7.0)
             .at("height", 7.0);
@@ -31,7 +32,7 @@ pub fn hatch_patterns(figure: &str, count: usize) -> Markup {
             .with("height", 7)
             .with("patternUnits", "userSpaceOnUse")
             .with("patternTransform", format!("rotate({angle})"))
-            .holding([ground.empty(), line.empty()])
+            .holding([background.empty(), line.empty()])
     });
     tag("defs").holding(patterns)
 }
@@ -79,22 +80,22 @@ pub fn path(points: impl IntoIterator<Item = (f64, f64)>) -> String {
 
 /// Moves label positions apart so that labels do not overlap.
 ///
-/// `wanted` must be sorted. Adjacent labels are placed at least `gap` apart, and no label is above
-/// `high` if space allows.
-pub fn spread_labels(wanted: &[f64], gap: f64, high: f64) -> Vec<f64> {
-    let mut places: Vec<f64> = Vec::with_capacity(wanted.len());
-    for place in wanted {
-        let free = places
+/// `preferred` must be sorted. Adjacent labels are placed at least `gap` apart, and no position
+/// exceeds `high` if space allows.
+pub fn spread_labels(preferred: &[f64], gap: f64, high: f64) -> Vec<f64> {
+    let mut positions: Vec<f64> = Vec::with_capacity(preferred.len());
+    for position in preferred {
+        let first_free = positions
             .last()
             .map_or(f64::NEG_INFINITY, |before| before + gap);
-        places.push(place.max(free));
+        positions.push(position.max(first_free));
     }
     let mut bound = high;
-    for place in places.iter_mut().rev() {
-        *place = place.min(bound);
-        bound = *place - gap;
+    for position in positions.iter_mut().rev() {
+        *position = position.min(bound);
+        bound = *position - gap;
     }
-    places
+    positions
 }
 
 /// Draws a legend that wraps at `width`; returns it with its height.
@@ -108,18 +109,18 @@ pub fn legend(
     let mut elements = Vec::new();
     let (mut x, mut y) = (left, top + LEGEND_ROW_PX / 2.0);
     for entry in entries {
-        let needed =
+        let entry_width =
             SAMPLE_WIDTH_PX + 8.0 + entry.label.chars().count() as f64 * CHARACTER_WIDTH_PX + 22.0;
-        if x > left && x + needed > left + width {
+        if x > left && x + entry_width > left + width {
             x = left;
             y += LEGEND_ROW_PX;
         }
         elements.push(entry.style.draw(figure, x, y));
-        let words = tag("text")
+        let label = tag("text")
             .at("x", x + SAMPLE_WIDTH_PX + 8.0)
             .at("y", y + 4.5);
-        elements.push(words.text(&entry.label));
-        x += needed;
+        elements.push(label.text(&entry.label));
+        x += entry_width;
     }
     (all(elements), y + LEGEND_ROW_PX / 2.0 - top)
 }
@@ -130,7 +131,7 @@ pub struct LegendEntry {
     pub style: SeriesStyle,
 }
 
-/// The look of a series.
+/// How a series is drawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeriesStyle {
     /// The hatched area of series `n`.
@@ -139,7 +140,7 @@ pub enum SeriesStyle {
     Line(usize),
     /// The dashed line of series `n`, emphasized.
     StrongLine(usize),
-    /// The thin line of all series that are not distinguished.
+    /// The thin line shared by all series that are not emphasized.
     FaintLine,
     /// A line with the colour of this CSS class, and the dashes of series `n`.
     ColoredLine(&'static str, usize),

@@ -1,11 +1,12 @@
-//! Counts over time, in a bounded number of equal buckets that widen as the history grows.
+//! Time series for a project's history. Task counts are kept in a bounded number of equal-width
+//! buckets, which widen as the history grows. Slot counts are kept as a list of changes.
 
 use std::collections::BTreeMap;
 
 /// A project's activity, divided into time intervals.
 #[derive(Clone, Debug, Default)]
 pub struct Buckets {
-    /// The beginning, in milliseconds since 1970; 0 before the first event.
+    /// Start of the first bucket, in Unix milliseconds. Zero before the first event.
     pub begin_ms: u64,
     /// The width of a bucket in milliseconds.
     pub span_ms: u64,
@@ -76,12 +77,12 @@ impl Buckets {
     }
 
     fn at(&mut self, at_ms: u64) -> &mut Bucket {
-        let number = (at_ms.max(self.begin_ms) - self.begin_ms) / self.span_ms;
-        let number = number as usize;
-        if number >= self.spans.len() {
-            self.spans.resize(number + 1, Bucket::default());
+        let index = (at_ms.max(self.begin_ms) - self.begin_ms) / self.span_ms;
+        let index = index as usize;
+        if index >= self.spans.len() {
+            self.spans.resize(index + 1, Bucket::default());
         }
-        &mut self.spans[number]
+        &mut self.spans[index]
     }
 }
 
@@ -91,7 +92,7 @@ pub struct Slots {
     present: BTreeMap<(String, String), u32>,
     /// The changes in chronological order.
     pub changes: Vec<SlotChange>,
-    /// Changes that were left out, because there were too many.
+    /// Number of changes that were dropped after `CHANGES_MAX` was reached.
     pub skipped: u64,
 }
 
@@ -110,7 +111,8 @@ pub struct SlotChange {
 }
 
 impl Slots {
-    /// Returns the core seconds that workers have offered between two times, if all changes are known.
+    /// Returns the core seconds that workers offered between two times, or `None` if any change was
+    /// dropped.
     pub fn core_seconds(&self, from_ms: u64, to_ms: u64) -> Option<f64> {
         let effect = |change: &SlotChange| {
             (f64::from(change.own.1) - f64::from(change.own.0))
@@ -120,29 +122,29 @@ impl Slots {
         (self.skipped == 0).then(|| self.changes.iter().map(effect).sum())
     }
 
-    /// Notes the slots of a worker or foreman, by site and name.
+    /// Records the current slot count of a worker or foreman.
     pub fn set(&mut self, at_ms: u64, site: String, name: String, slots: u32) {
         let peer = (site.clone(), name.clone());
         let before = match slots {
             0 => self.present.remove(&peer),
-            some => self.present.insert(peer, some),
+            nonzero => self.present.insert(peer, nonzero),
         };
         if self.changes.len() >= CHANGES_MAX {
             self.skipped += 1;
             return;
         }
         let first = (site.clone(), String::new());
-        let here = self
+        let site_peers = self
             .present
             .range(first..)
-            .take_while(|((of, _), _)| *of == site);
-        let slots_here = here.map(|(_, slots)| u64::from(*slots)).sum();
+            .take_while(|((peer_site, _), _)| *peer_site == site);
+        let site_slots = site_peers.map(|(_, slots)| u64::from(*slots)).sum();
         self.changes.push(SlotChange {
             at_ms,
             site,
             name,
             own: (before.unwrap_or(0), slots),
-            slots: slots_here,
+            slots: site_slots,
         });
     }
 }
@@ -151,5 +153,6 @@ impl Slots {
 const SPAN_MIN_MS: u64 = 250;
 /// The maximum number of buckets: twice as many as a figure can show.
 const SPANS_MAX: u64 = 800;
-/// Changes that are kept: a month of a thousand workers that come and leave each day.
+/// Maximum number of changes to keep: enough for a month in which 1000 workers join and leave
+/// daily.
 const CHANGES_MAX: usize = 60_000;

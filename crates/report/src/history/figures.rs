@@ -12,7 +12,8 @@ use crate::charts::percentiles::{PercentileChart, PercentileRow};
 use crate::charts::{EventMark, letter};
 use crate::live::stream::Steps;
 
-/// Draws workers by pool, running tasks, and the tasks that are done, over time. A prediction begins at the first submit.
+/// Charts workers by pool, running tasks and completed tasks over time. Predicted curves are
+/// shifted to start at the first submit.
 pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
     let buckets = &history.buckets;
     let total_s = (buckets.end_ms - buckets.begin_ms) as f64 / 1e3;
@@ -20,20 +21,20 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
     let time = |at_ms: u64| at_ms.saturating_sub(buckets.begin_ms) as f64 / 1e3 / unit_s;
     let span = buckets.span_ms as f64 / 1e3 / unit_s;
     let steps = (0..)
-        .map(|number| f64::from(number) * span)
+        .map(|index| f64::from(index) * span)
         .zip(&buckets.spans);
     let running = (0..)
-        .map(|number| f64::from(number) * span)
+        .map(|index| f64::from(index) * span)
         .zip(running(history));
     let done = (1..)
-        .map(|number| f64::from(number) * span)
+        .map(|index| f64::from(index) * span)
         .zip(done(history));
     let first_submit = steps
         .clone()
         .find(|(_, bucket)| bucket.submitted > 0)
         .map_or(0.0, |(at, _)| at);
     let panel = |name: &str, points, predicted: fn(&PredictedProgress) -> u64| {
-        let place = |point: &PredictedProgress| {
+        let to_point = |point: &PredictedProgress| {
             (
                 first_submit + point.at_s as f64 / unit_s,
                 predicted(point) as f64,
@@ -41,7 +42,7 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
         };
         let predicted = prediction.map(|report| Series {
             name: format!("{name}, predicted"),
-            points: report.timeline.iter().map(place).collect(),
+            points: report.timeline.iter().map(to_point).collect(),
         });
         let real = Series {
             name: name.to_owned(),
@@ -62,7 +63,7 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
         ),
     ];
     let events = events(&history.slots.changes, buckets.begin_ms, unit_s);
-    let letters = if events.is_empty() {
+    let events_note = if events.is_empty() {
         ""
     } else {
         " Letters mark when workers came and left."
@@ -70,7 +71,7 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
     Panels {
         title: "Workers and tasks.".to_owned(),
         description: format!(
-            "{} tasks were done in {}.{letters}",
+            "{} tasks were done in {}.{events_note}",
             amounts::count(history.done),
             amounts::seconds(total_s)
         ),
@@ -94,18 +95,18 @@ pub(super) fn running(history: &History) -> Vec<f64> {
     let last = samples
         .last()
         .filter(|_| history.ended() < history.submitted);
-    let of_bucket = |(number, sampled): (usize, f64)| {
-        let end_ms = steps.begin_ms + (number as u64 + 1) * steps.step_ms;
+    let bucket_value = |(index, sampled): (usize, f64)| {
+        let end_ms = steps.begin_ms + (index as u64 + 1) * steps.step_ms;
         let since_last = last
             .filter(|last| last.at_ms < end_ms)
             .map(|last| last.phases.running as f64);
         let ended_ms = buckets
             .spans
-            .get(number)
+            .get(index)
             .map_or(0, |bucket| bucket.running_ms);
         (ended_ms as f64 / steps.step_ms as f64).max(since_last.unwrap_or(sampled))
     };
-    sampled.into_iter().enumerate().map(of_bucket).collect()
+    sampled.into_iter().enumerate().map(bucket_value).collect()
 }
 
 /// Returns the number of tasks done by the end of each bucket, including tasks dropped from the
@@ -113,19 +114,19 @@ pub(super) fn running(history: &History) -> Vec<f64> {
 fn done(history: &History) -> Vec<f64> {
     let (steps, mut done) = (bucket_steps(history), 0);
     let mut samples = history.load.samples().iter().peekable();
-    let of_bucket = |number: usize| {
+    let bucket_value = |index: usize| {
         done += history
             .buckets
             .spans
-            .get(number)
+            .get(index)
             .map_or(0, |bucket| bucket.done);
-        let end_ms = steps.begin_ms + (number as u64 + 1) * steps.step_ms;
+        let end_ms = steps.begin_ms + (index as u64 + 1) * steps.step_ms;
         while let Some(sample) = samples.next_if(|sample| sample.at_ms < end_ms) {
             done = done.max(sample.phases.done);
         }
         done as f64
     };
-    (0..steps.count).map(of_bucket).collect()
+    (0..steps.count).map(bucket_value).collect()
 }
 
 fn bucket_steps(history: &History) -> Steps {
@@ -147,7 +148,8 @@ fn bucket_steps(history: &History) -> Steps {
     }
 }
 
-/// A bound on the number of steps, above the maximum number of buckets.
+/// Maximum number of time steps derived from load samples. It exceeds the maximum number of
+/// buckets.
 const SAMPLED_STEPS_MAX: u64 = 1_000;
 
 /// Draws the workers of each pool. Falls back to slots per site if any site reported no pools, as
@@ -160,15 +162,15 @@ fn workers_panel(history: &History, time: impl Fn(u64) -> f64) -> Option<Panel> 
         .iter()
         .filter_map(|(label, _)| label.split('/').next())
         .collect();
-    let of_pools = pools
+    let pool_series = pools
         .pools
         .iter()
         .enumerate()
-        .map(|(number, (label, size))| {
+        .map(|(index, (label, size))| {
             let steps = pools.steps.iter().map(|(at_ms, workers)| {
                 (
                     time(*at_ms),
-                    workers.get(number).copied().unwrap_or(0).into(),
+                    workers.get(index).copied().unwrap_or(0).into(),
                 )
             });
             Series {
@@ -180,7 +182,7 @@ fn workers_panel(history: &History, time: impl Fn(u64) -> f64) -> Option<Panel> 
         .iter()
         .all(|change| sites.contains(change.site.as_str()))
     {
-        ("workers", of_pools.collect())
+        ("workers", pool_series.collect())
     } else {
         ("slots of workers", slot_series(changes, end, &time))
     };
@@ -194,15 +196,15 @@ fn workers_panel(history: &History, time: impl Fn(u64) -> f64) -> Option<Panel> 
 /// Returns the slots of each site as a step function, all with the same steps.
 fn slot_series(changes: &[SlotChange], end: f64, time: impl Fn(u64) -> f64) -> Vec<Series> {
     let sites: BTreeSet<&str> = changes.iter().map(|change| change.site.as_str()).collect();
-    // Steps that a figure cannot show are left out.
-    let every = changes.len().div_ceil(STEPS_MAX).max(1);
-    let mut present: BTreeMap<&str, u64> = BTreeMap::new();
+    // Downsample to at most `STEPS_MAX` steps, because a figure cannot show more.
+    let stride = changes.len().div_ceil(STEPS_MAX).max(1);
+    let mut current_slots: BTreeMap<&str, u64> = BTreeMap::new();
     let mut points: BTreeMap<&str, Vec<(f64, f64)>> = BTreeMap::new();
-    for (number, change) in changes.iter().enumerate() {
-        present.insert(&change.site, change.slots);
-        if (number + 1) % every == 0 || number + 1 == changes.len() {
+    for (index, change) in changes.iter().enumerate() {
+        current_slots.insert(&change.site, change.slots);
+        if (index + 1) % stride == 0 || index + 1 == changes.len() {
             for site in &sites {
-                let slots = present.get(site).copied().unwrap_or(0);
+                let slots = current_slots.get(site).copied().unwrap_or(0);
                 let points = points.entry(site).or_default();
                 points.push((time(change.at_ms), slots as f64));
             }
@@ -217,14 +219,15 @@ fn slot_series(changes: &[SlotChange], end: f64, time: impl Fn(u64) -> f64) -> V
     series.collect()
 }
 
-/// Returns the moments at which workers came or left, each with a letter. What happens at nearly the same time is one event.
+/// Returns a lettered mark for each time that workers joined or left. Changes that are close in
+/// time share one mark.
 pub fn events(changes: &[SlotChange], begin_ms: u64, unit_s: f64) -> Vec<EventMark> {
     let last_ms = changes.last().map_or(begin_ms, |change| change.at_ms);
-    let apart_ms = (last_ms.saturating_sub(begin_ms) / 60).max(1_000);
+    let merge_window_ms = (last_ms.saturating_sub(begin_ms) / 60).max(1_000);
     let mut groups: Vec<Vec<&SlotChange>> = Vec::new();
     for change in changes.iter().filter(|change| change.own.0 != change.own.1) {
         match groups.last_mut() {
-            Some(group) if change.at_ms.saturating_sub(group[0].at_ms) <= apart_ms => {
+            Some(group) if change.at_ms.saturating_sub(group[0].at_ms) <= merge_window_ms => {
                 group.push(change)
             }
             Some(_) | None => groups.push(vec![change]),
@@ -234,11 +237,11 @@ pub fn events(changes: &[SlotChange], begin_ms: u64, unit_s: f64) -> Vec<EventMa
         .iter()
         .take(EVENTS_MAX)
         .enumerate()
-        .map(|(number, group)| {
+        .map(|(index, group)| {
             let after_s = group[0].at_ms.saturating_sub(begin_ms) as f64 / 1e3;
             EventMark {
                 at: after_s / unit_s,
-                label: letter(number),
+                label: letter(index),
                 description: format!("after {}: {}", amounts::seconds(after_s), describe(group)),
             }
         });
@@ -258,16 +261,16 @@ fn describe(group: &[&SlotChange]) -> String {
     }
     let sites: BTreeSet<&str> = group.iter().map(|change| change.site.as_str()).collect();
     let sites: Vec<&str> = sites.into_iter().take(4).collect();
-    let sum = |of: fn(&SlotChange) -> u32| -> u64 {
-        group.iter().map(|change| u64::from(of(change))).sum()
+    let sum = |amount: fn(&SlotChange) -> u32| -> u64 {
+        group.iter().map(|change| u64::from(amount(change))).sum()
     };
-    let more = sum(|change| change.own.1.saturating_sub(change.own.0));
-    let fewer = sum(|change| change.own.0.saturating_sub(change.own.1));
+    let added = sum(|change| change.own.1.saturating_sub(change.own.0));
+    let removed = sum(|change| change.own.0.saturating_sub(change.own.1));
     let sites = sites.join(", ");
-    match (more, fewer) {
-        (more, 0) => format!("{more} slots came at {sites}"),
-        (0, fewer) => format!("{fewer} slots left at {sites}"),
-        (more, fewer) => format!("{more} slots came and {fewer} left at {sites}"),
+    match (added, removed) {
+        (added, 0) => format!("{added} slots came at {sites}"),
+        (0, removed) => format!("{removed} slots left at {sites}"),
+        (added, removed) => format!("{added} slots came and {removed} left at {sites}"),
     }
 }
 
@@ -319,7 +322,7 @@ fn straggler_limits(history: &History) -> (Vec<f64>, Vec<String>) {
 
 /// The default straggler threshold, as a percentage of the mean run time.
 const STRAGGLER_PERCENT: u32 = 300;
-/// Categories whose stragglers are marked.
+/// Maximum number of categories whose straggler threshold is drawn.
 const LIMITS_MAX: usize = 3;
 /// The run time percentiles to show, with their labels.
 pub const SHARES: [(f64, &str); 4] = [(0.5, "50 %"), (0.9, "90 %"), (0.99, "99 %"), (1.0, "all")];
@@ -327,5 +330,5 @@ pub const SHARES: [(f64, &str); 4] = [(0.5, "50 %"), (0.9, "90 %"), (0.99, "99 %
 const STEPS_MAX: usize = 1_000;
 /// The maximum number of lettered events in a figure.
 const EVENTS_MAX: usize = 26;
-/// Sites in a figure.
+/// Maximum number of sites in a figure.
 const SITES_MAX: usize = 25;

@@ -8,11 +8,11 @@ use crate::markup::{Markup, tag};
 use crate::page::{Headline, headlines, page, section};
 use crate::table::Table;
 
-/// Returns the page, with the curves and figures of a simulated run if there is one.
+/// Renders the report as HTML. A simulator prediction, if given, is shown beside the measurements.
 pub fn report_page(title: &str, history: &History, prediction: Option<&Prediction>) -> String {
     let buckets = &history.buckets;
     let total_s = (buckets.end_ms - buckets.begin_ms) as f64 / 1e3;
-    let lead = match history.ended() {
+    let introduction = match history.ended() {
         0 => "No task has ended yet.".to_owned(),
         _some => format!(
             "{} of {} tasks have ended, {} of them successfully.",
@@ -21,29 +21,29 @@ pub fn report_page(title: &str, history: &History, prediction: Option<&Predictio
             count(history.done)
         ),
     };
-    let lead = [vec![lead], history.notes()].concat().join(" ");
+    let introduction = [vec![introduction], history.notes()].concat().join(" ");
     let headline = |what: &str, number: String| Headline {
         what: what.to_owned(),
         number,
     };
-    let useful = share(history.done as f64, history.attempts as f64);
+    let success_rate = share(history.done as f64, history.attempts as f64);
     let numbers = [
         headline("tasks done", count(history.done)),
         headline("failed", count(history.failed)),
         headline("elapsed time", seconds(total_s)),
         headline("core time", seconds(history.core_s)),
-        headline("attempts with a result", percent(useful)),
+        headline("attempts with a result", percent(success_rate)),
         headline("workers", count(history.hosts() as u64)),
     ];
     let over_time = figures::over_time(history, prediction);
-    let key = match over_time.events.as_slice() {
+    let event_key = match over_time.events.as_slice() {
         [] => Markup::default(),
         events => list_events(events),
     };
     let run_times = figures::run_times(history);
     let sections = [
         headlines(&numbers),
-        section("Over time", [over_time.draw("over-time").html(), key]),
+        section("Over time", [over_time.draw("over-time").html(), event_key]),
         tables_or_note(
             "Work",
             &[
@@ -59,16 +59,16 @@ pub fn report_page(title: &str, history: &History, prediction: Option<&Predictio
         tables_or_note("Slowest tasks", &[tables::slowest(history)]),
         tables_or_note("Files", &[tables::files(history)]),
     ];
-    page(title, &lead, sections)
+    page(title, &introduction, sections)
 }
 
 /// Builds a section from the non-empty tables, or with a note if all are empty.
 fn tables_or_note(heading: &str, tables: &[Table]) -> Markup {
-    let full = tables.iter().filter(|table| !table.rows.is_empty());
-    let full: Vec<Markup> = full.map(Table::html).collect();
-    if full.is_empty() {
+    let non_empty = tables.iter().filter(|table| !table.rows.is_empty());
+    let non_empty: Vec<Markup> = non_empty.map(Table::html).collect();
+    if non_empty.is_empty() {
         section(heading, [tag("p").text("None.")])
     } else {
-        section(heading, full)
+        section(heading, non_empty)
     }
 }

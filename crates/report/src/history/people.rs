@@ -1,4 +1,4 @@
-//! The tasks and the core-hours of each person in an event log.
+//! Tallies tasks and core-hours per submitter from an event log.
 
 use std::collections::BTreeMap;
 
@@ -23,9 +23,9 @@ struct Person {
     open: u64,
     done: u64,
     failed: u64,
-    /// The time of the attempts that became outcomes.
+    /// Core seconds of the attempts that produced an outcome.
     core_s: f64,
-    /// The time of all attempts, if the log has it.
+    /// Core seconds of all attempts, including lost ones, or zero if the log does not record them.
     ledger_s: f64,
 }
 
@@ -55,9 +55,11 @@ impl People {
     }
 
     pub(super) fn add_ended(&mut self, record: &TaskRecord, core_s: f64) {
-        // An earlier release has logged the submit without a name, so it was counted for the owner.
-        let counted = self.submitter_of(record.task).to_owned();
-        if let Some(person) = self.by_name.get_mut(&counted) {
+        // Decrement the count of the person to whom the submit was attributed. This can differ from
+        // `record.submitter`, because older releases logged submits without a name, and those are
+        // attributed to the owner.
+        let attributed_to = self.submitter_of(record.task).to_owned();
+        if let Some(person) = self.by_name.get_mut(&attributed_to) {
             person.open = person.open.saturating_sub(1);
         }
         let person = self.person(record.submitter.as_deref().unwrap_or(OWNER).to_owned());
@@ -66,7 +68,8 @@ impl People {
         person.core_s += core_s;
     }
 
-    /// Returns a table with a row for each person. It is empty if the owner is alone and has lost no time.
+    /// Returns a table with a row per person. The table is empty if only the project's owner
+    /// submitted tasks and no time went into lost attempts.
     pub fn table(&self) -> Table {
         let columns = [
             "person",

@@ -9,21 +9,21 @@ use super::GROUPS_MAX;
 /// The sizes of pools over time.
 #[derive(Clone, Debug, Default)]
 pub struct PoolSizes {
-    /// Each pool in the order of its first event: its label, and its size now.
+    /// The label and current size of each pool, in order of first appearance.
     pub pools: Vec<(String, PoolSize)>,
     /// The worker count of each pool, by time. A step omits pools that appeared later.
     pub steps: BTreeMap<u64, Vec<u32>>,
     /// The peak number of hosts. A host with workers of two pools counts twice.
     pub hosts_max: u64,
-    /// Changes within this time make one step.
+    /// Changes within this many milliseconds are merged into one step.
     step_ms: u64,
 }
 
 impl PoolSizes {
-    /// Notes the size of a pool.
+    /// Records the size of a pool.
     pub fn set(&mut self, at_ms: u64, label: String, size: PoolSize) {
-        match self.pools.iter().position(|(known, _)| *known == label) {
-            Some(number) => self.pools[number].1 = size,
+        match self.pools.iter().position(|(existing, _)| *existing == label) {
+            Some(index) => self.pools[index].1 = size,
             None if self.pools.len() < GROUPS_MAX => self.pools.push((label, size)),
             None => return,
         }
@@ -42,12 +42,12 @@ impl PoolSizes {
 
     fn add_step(&mut self, at_ms: u64, workers: Vec<u32>) {
         let last_ms = self.steps.keys().next_back().copied();
-        let near_ms = last_ms.filter(|last_ms| at_ms.saturating_sub(*last_ms) <= self.step_ms);
-        self.steps.insert(near_ms.unwrap_or(at_ms), workers);
+        let merge_into_ms = last_ms.filter(|last_ms| at_ms.saturating_sub(*last_ms) <= self.step_ms);
+        self.steps.insert(merge_into_ms.unwrap_or(at_ms), workers);
     }
 }
 
-/// Names a pool with its site. Workers without a pool have the name of their site.
+/// Returns the label `site/pool`, or just the site name for workers outside any pool.
 pub fn pool_label(site: &str, pool: &str) -> String {
     match pool {
         "" => site.to_owned(),
@@ -55,5 +55,5 @@ pub fn pool_label(site: &str, pool: &str) -> String {
     }
 }
 
-/// Steps that are kept: as many as a figure can show.
+/// Maximum number of steps to keep, which is as many as a figure can show.
 const STEPS_MAX: usize = 800;

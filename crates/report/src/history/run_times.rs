@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Run times in seconds.
+/// A histogram of run times in seconds.
 #[derive(Clone, Debug, Default)]
 pub struct RunTimes {
     counts: BTreeMap<i32, u64>,
@@ -23,8 +23,8 @@ impl RunTimes {
 
     /// Adds all run times of `other`.
     pub fn merge(&mut self, other: &RunTimes) {
-        for (step, count) in &other.counts {
-            *self.counts.entry(*step).or_default() += count;
+        for (bucket, count) in &other.counts {
+            *self.counts.entry(*bucket).or_default() += count;
         }
         self.count += other.count;
         self.sum += other.sum;
@@ -45,13 +45,13 @@ impl RunTimes {
 
     /// Returns the quantile for `share` (0 to 1), accurate to 5 %.
     pub fn percentile(&self, share: f64) -> f64 {
-        let wanted = (share * self.count as f64).ceil() as u64;
-        let mut seen = 0;
-        let step = self.counts.iter().find(|(_, count)| {
-            seen += **count;
-            seen >= wanted
+        let rank = (share * self.count as f64).ceil() as u64;
+        let mut cumulative = 0;
+        let bucket = self.counts.iter().find(|(_, count)| {
+            cumulative += **count;
+            cumulative >= rank
         });
-        let upper = step.map_or(0.0, |(step, _)| STEP.powi(*step));
+        let upper = bucket.map_or(0.0, |(bucket, _)| STEP.powi(*bucket));
         upper.min(self.longest)
     }
 }

@@ -53,7 +53,7 @@ pub fn totals(history: &History, prediction: Option<&Prediction>) -> Table {
     table
 }
 
-/// The bytes that the tasks of each site have read and returned.
+/// Tabulates the input and output bytes of each site's tasks.
 pub fn files(history: &History) -> Table {
     let mut table = Table::new(
         "Files of tasks; a shared input counts for each task",
@@ -69,19 +69,19 @@ pub fn files(history: &History) -> Table {
     table
 }
 
-/// The work of each category.
+/// Tabulates task statistics by category.
 pub fn summary(history: &History) -> Table {
     work_table("Tasks by category", "category", &history.categories)
 }
 
-/// The work of each site.
+/// Tabulates task statistics by site.
 pub fn sites(history: &History) -> Table {
     work_table("Tasks by site", "site", &history.sites)
 }
 
-fn work_table(title: &str, first: &str, groups: &BTreeMap<String, Work>) -> Table {
+fn work_table(title: &str, first_column: &str, groups: &BTreeMap<String, Work>) -> Table {
     let columns = [
-        first,
+        first_column,
         "done",
         "failed",
         "mean run time",
@@ -114,15 +114,15 @@ fn work_cells(name: &str, work: &Work) -> Vec<String> {
     ]
 }
 
-/// Where the attempts went: the rows sum to the attempts that were assigned.
+/// Breaks down attempts by how they ended. The rows sum to the number of assigned attempts.
 pub fn attempts(history: &History) -> Table {
     let mut table = Table::new("Attempts", ["", "count", "share"]);
-    let mut known = 0;
+    let mut accounted = 0;
     let mut row = |name: String, attempts: u64| {
-        known += attempts;
+        accounted += attempts;
         if attempts > 0 {
-            let part = percent(share(attempts as f64, history.attempts as f64));
-            table.push([name, count(attempts), part]);
+            let percentage = percent(share(attempts as f64, history.attempts as f64));
+            table.push([name, count(attempts), percentage]);
         }
     };
     row("results".to_owned(), history.done);
@@ -140,13 +140,14 @@ pub fn attempts(history: &History) -> Table {
             *attempts,
         );
     }
-    if known < history.attempts {
-        let rest = history.attempts - known;
-        let part = percent(share(rest as f64, history.attempts as f64));
-        table.push(["cause not recorded".to_owned(), count(rest), part]);
-    } else if known > history.attempts {
-        // Attempts of tasks that have not ended, or that never ran.
-        let rest = known - history.attempts;
+    if accounted < history.attempts {
+        let rest = history.attempts - accounted;
+        let percentage = percent(share(rest as f64, history.attempts as f64));
+        table.push(["cause not recorded".to_owned(), count(rest), percentage]);
+    } else if accounted > history.attempts {
+        // The rows above include attempts that never ran or whose task is still open. Subtract them
+        // so that the rows sum to the total.
+        let rest = accounted - history.attempts;
         table.push([
             "minus repeated attempts of open tasks, or that never started".to_owned(),
             format!("\u{2212}{}", count(rest)),
@@ -187,7 +188,7 @@ pub fn failures(history: &History) -> Table {
     table
 }
 
-/// The tasks that ran longest.
+/// Lists the longest-running tasks.
 pub fn slowest(history: &History) -> Table {
     let mut table = Table::new(
         "Tasks with the longest run times",
@@ -210,9 +211,9 @@ pub fn buckets_csv(history: &History) -> String {
         .to_vec();
     let buckets = &history.buckets;
     let running = super::figures::running(history).into_iter().enumerate();
-    let rows = running.map(|(place, running)| {
-        let begin_s = (place as u64 * buckets.span_ms) as f64 / 1e3;
-        let bucket = buckets.spans.get(place).copied().unwrap_or_default();
+    let rows = running.map(|(index, running)| {
+        let begin_s = (index as u64 * buckets.span_ms) as f64 / 1e3;
+        let bucket = buckets.spans.get(index).copied().unwrap_or_default();
         vec![
             begin_s.to_string(),
             bucket.submitted.to_string(),
@@ -224,7 +225,7 @@ pub fn buckets_csv(history: &History) -> String {
     csv::file([header].into_iter().chain(rows))
 }
 
-/// Shortens a text for a cell, which has one line.
+/// Joins `text` into one line and truncates it to fit a table cell.
 pub(crate) fn cut(text: &str) -> String {
     let text = text.lines().collect::<Vec<&str>>().join(" ");
     match text.char_indices().nth(CELL_MAX) {

@@ -75,13 +75,13 @@ fn the_notes_account_for_every_submitted_task() {
 fn the_rows_of_attempts_sum_to_those_assigned() {
     let history = History::read(log().as_bytes()).expect("memory can be read");
     let table = tables::attempts(&history);
-    let numbers = |rows: &[Vec<String>]| -> u64 {
+    let sum_counts = |rows: &[Vec<String>]| -> u64 {
         rows.iter()
             .filter_map(|row| row[1].parse::<u64>().ok())
             .sum()
     };
     let (last, rows) = table.rows.split_last().expect("there are rows");
-    assert_eq!((numbers(rows), last[1].as_str()), (11, "11"));
+    assert_eq!((sum_counts(rows), last[1].as_str()), (11, "11"));
 }
 
 #[test]

@@ -12,13 +12,12 @@ use crate::amounts::seconds;
 /// The catalog's listings.
 #[derive(Clone, Debug, Default)]
 pub struct CatalogView {
-    /// The names of the projects.
     pub projects: BTreeSet<String>,
     /// The sites, with their workers and cores.
     pub sites: BTreeMap<String, SiteActivity>,
     /// Sites that the catalog no longer lists.
     pub gone_sites: BTreeSet<String>,
-    /// The name of each replica, and its role in Raft if it answers.
+    /// The name and Raft role of each replica. The role is `None` if the replica is unreachable.
     pub replicas: Vec<(String, Option<&'static str>)>,
     /// The error of the last request, if the catalog does not answer.
     pub trouble: Option<String>,
@@ -30,7 +29,6 @@ pub struct Federation<'a> {
     /// The catalog, if one is known.
     pub catalog: Option<&'a CatalogView>,
     pub projects: Vec<&'a LiveProject>,
-    /// The sites by name.
     pub sites: BTreeMap<&'a str, Site<'a>>,
 }
 
@@ -69,30 +67,30 @@ pub enum Subject {
 }
 
 impl<'a> Federation<'a> {
-    /// Joins the lists of the catalog with the views of the projects.
+    /// Combines the catalog's listings with the status of each project.
     pub fn new(catalog: Option<&'a CatalogView>, projects: Vec<&'a LiveProject>) -> Federation<'a> {
-        let listed = catalog
+        let catalog_sites = catalog
             .into_iter()
             .flat_map(|catalog| catalog.sites.values());
         let site = |summary| Site {
             summary,
             shares: Vec::new(),
         };
-        let mut sites: BTreeMap<&str, Site<'_>> = listed
+        let mut sites: BTreeMap<&str, Site<'_>> = catalog_sites
             .map(|summary| (summary.site.as_str(), site(summary)))
             .collect();
-        let answering = projects
+        let reachable_projects = projects
             .iter()
             .enumerate()
             .filter(|(_, project)| project.trouble.is_none());
-        for (project, live) in answering {
+        for (project, live) in reachable_projects {
             for summary in live.sites() {
-                let known = sites.entry(&summary.site).or_insert_with(|| site(summary));
-                if known.shares.is_empty() || known.summary.is_silent {
-                    known.summary = summary;
+                let entry = sites.entry(&summary.site).or_insert_with(|| site(summary));
+                if entry.shares.is_empty() || entry.summary.is_silent {
+                    entry.summary = summary;
                 }
                 let (parent_site, load) = (summary.parent_site.as_str(), summary.load());
-                known.shares.push(Share {
+                entry.shares.push(Share {
                     project,
                     parent_site,
                     load,
@@ -106,15 +104,15 @@ impl<'a> Federation<'a> {
         }
     }
 
-    /// Returns the warnings, each once.
+    /// Returns the deduplicated warnings about the catalog, projects and sites.
     pub fn warnings(&self) -> BTreeSet<Warning> {
         let mut warnings = BTreeSet::new();
         let mut warn = |subject, text| warnings.extend([Warning { subject, text }]);
         if let Some(catalog) = self.catalog {
-            if let Some(trouble) = &catalog.trouble {
+            if let Some(error) = &catalog.trouble {
                 warn(
                     Subject::Catalog,
-                    format!("The catalog does not answer: {trouble}"),
+                    format!("The catalog does not answer: {error}"),
                 );
             }
             for (name, _) in catalog.replicas.iter().filter(|(_, role)| role.is_none()) {
@@ -159,7 +157,7 @@ impl<'a> Federation<'a> {
         warnings
     }
 
-    /// Whether a note is about a paused pool, which has a warning of its own.
+    /// Returns whether a note is about a paused pool. Paused pools get a separate warning.
     fn is_of_paused_pool(&self, note: &Sentence<Note>) -> bool {
         self.sites.iter().any(|(name, site)| {
             let mut pools = site.summary.paused_pools.iter();
@@ -178,8 +176,8 @@ impl<'a> Federation<'a> {
 
 fn project_warnings(project: &LiveProject) -> Vec<String> {
     let (name, status) = (&project.name, &project.overview.status);
-    if let Some(trouble) = &project.trouble {
-        return vec![format!("The master of {name} does not answer: {trouble}")];
+    if let Some(error) = &project.trouble {
+        return vec![format!("The master of {name} does not answer: {error}")];
     }
     let standby = status
         .standby
@@ -191,15 +189,15 @@ fn project_warnings(project: &LiveProject) -> Vec<String> {
             standby.describe()
         )
     });
-    let left = [status.certificates_left, project.status.certificates_left]
+    let time_to_expiry = [status.certificates_left, project.status.certificates_left]
         .into_iter()
         .flatten()
         .min();
-    let certificate = left
-        .filter(|left| left.0 / 1_000 <= WARNING_MS)
-        .map(|left| {
-            let left = seconds(left.as_secs_f64());
-            format!("A certificate of {name} or of one of its sites expires in {left}.")
+    let certificate = time_to_expiry
+        .filter(|time_to_expiry| time_to_expiry.0 / 1_000 <= WARNING_MS)
+        .map(|time_to_expiry| {
+            let time_to_expiry = seconds(time_to_expiry.as_secs_f64());
+            format!("A certificate of {name} or of one of its sites expires in {time_to_expiry}.")
         });
     standby.chain(certificate).collect()
 }

@@ -1,4 +1,4 @@
-//! The status as metrics, in the text format of Prometheus or that of OpenMetrics.
+//! Exports project and catalog status as metrics in the Prometheus or OpenMetrics text format.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,7 +11,7 @@ use muster_proto::wire::{LinkStatus, PoolSummary, SiteActivity, StandbyState, St
 use super::LiveProject;
 use super::federation::CatalogView;
 
-/// The format of the text.
+/// The exposition format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricsFormat {
     /// Prometheus, version 0.0.4.
@@ -21,7 +21,7 @@ pub enum MetricsFormat {
 }
 
 impl MetricsFormat {
-    /// Returns the format that a request accepts.
+    /// Chooses the format from an HTTP `Accept` header.
     pub fn accepted(accept: &str) -> MetricsFormat {
         if accept.contains("application/openmetrics-text") {
             MetricsFormat::OpenMetrics
@@ -30,7 +30,7 @@ impl MetricsFormat {
         }
     }
 
-    /// The content type of the text.
+    /// Returns the value of the `Content-Type` header.
     pub fn content_type(self) -> &'static str {
         match self {
             MetricsFormat::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
@@ -51,7 +51,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// Begins a counter, whose samples end in `_total`.
+    /// Writes the header of a counter. The names of its samples must end in `_total`.
     fn counter(&mut self, name: &str, help: &str) {
         let family = match self.format {
             MetricsFormat::Prometheus => format!("{name}_total"),
@@ -79,7 +79,7 @@ impl Writer {
     }
 }
 
-/// Returns the metrics of a project. While its master does not answer, there is only `muster_up`.
+/// Renders a project's metrics. If the master is unreachable, only `muster_up` is exported.
 pub fn metrics(live: &LiveProject, format: MetricsFormat) -> String {
     metrics_with_catalog(Some(live), None, format)
 }
@@ -222,7 +222,7 @@ fn write_links(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
 }
 
 fn write_certificates(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
-    let Some(left) = status.certificates_left else {
+    let Some(time_to_expiry) = status.certificates_left else {
         return;
     };
     let (name, help) = (
@@ -230,14 +230,14 @@ fn write_certificates(writer: &mut Writer, project: Label<'_>, status: &StatusRe
         "Time until the first certificate of the master, of a site or of their hosts expires.",
     );
     writer.begin(name, "gauge", help);
-    writer.sample(name, &[project], left.0 / 1_000_000);
+    writer.sample(name, &[project], time_to_expiry.0 / 1_000_000);
     let name = "muster_certificate_warning";
     writer.begin(
         name,
         "gauge",
         "1 if such a certificate expires within a week.",
     );
-    writer.sample(name, &[project], (left.0 / 1_000 <= WARNING_MS).into());
+    writer.sample(name, &[project], (time_to_expiry.0 / 1_000 <= WARNING_MS).into());
 }
 
 fn write_standby(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
@@ -263,7 +263,7 @@ fn write_pools(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
         let mut sites = live.sites().iter();
         sites.any(|site| site.site == pool.site && site.paused_pools.contains(&pool.name))
     };
-    let is_idle = |pool: &PoolSummary| {
+    let is_blocked = |pool: &PoolSummary| {
         let mut notes = live.status.notes.iter();
         notes.any(|note| note.is_about_pool(&pool.site, &pool.name))
     };
@@ -295,7 +295,7 @@ fn write_pools(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
     write(
         "muster_pool_blocked",
         "1 if tasks wait and a pool starts no workers for them.",
-        &|pool| is_idle(pool).into(),
+        &|pool| is_blocked(pool).into(),
     );
 }
 
@@ -306,15 +306,16 @@ fn write_catalog(writer: &mut Writer, catalog: &CatalogView) {
         "gauge",
         "1 if a majority of the catalog's replicas answers.",
     );
-    let answering = catalog
+    let reachable = catalog
         .replicas
         .iter()
         .filter(|(_, role)| role.is_some())
         .count();
-    writer.sample(name, &[], (2 * answering > catalog.replicas.len()).into());
+    writer.sample(name, &[], (2 * reachable > catalog.replicas.len()).into());
     let name = "muster_catalog_replica_up";
     writer.begin(name, "gauge", "1 if a replica answers.");
-    // Replicas at different sites may have the same host name.
+    // Replicas at different sites may share a host name. Merge them into one sample, which is 1
+    // only if all of them are up.
     let mut replicas = BTreeMap::new();
     for (replica, role) in &catalog.replicas {
         *replicas.entry(replica.as_str()).or_insert(true) &= role.is_some();
@@ -324,7 +325,7 @@ fn write_catalog(writer: &mut Writer, catalog: &CatalogView) {
     }
 }
 
-/// A metric of a site: its name, meaning and value.
+/// The name, help text and value getter of a per-site metric.
 type SiteMetric = (&'static str, &'static str, fn(&SiteActivity) -> u64);
 
 const SITE_METRICS: [SiteMetric; 3] = [
@@ -345,7 +346,7 @@ const SITE_METRICS: [SiteMetric; 3] = [
     ),
 ];
 
-/// A metric of a link: its name, type, meaning and value.
+/// The name, type, help text and value getter of a per-link metric.
 type LinkMetric = (
     &'static str,
     &'static str,
@@ -353,7 +354,7 @@ type LinkMetric = (
     fn(&LinkStatus) -> u64,
 );
 
-/// What is known of each worker and site.
+/// The metrics exported for each connected worker and site.
 const LINK_METRICS: [LinkMetric; 4] = [
     (
         "muster_slots",

@@ -1,5 +1,5 @@
-//! The pages of a running project. They are rendered on each request, and are readable without
-//! JavaScript.
+//! The dashboard pages of a running project. They are rendered on each request, and are readable
+//! without JavaScript.
 //!
 //! Links between the pages of a project are relative, because each project has its own directory.
 
@@ -29,7 +29,8 @@ pub fn navigation(current: &str) -> Markup {
     tag("nav").with("aria-label", "Pages").holding(links)
 }
 
-/// The links on the page of the federation: to the pages of the server's project, if it has one.
+/// Renders the federation page's navigation bar. It links to the project pages only if the server
+/// has a project.
 pub fn federation_navigation(has_project: bool) -> Markup {
     let pages = PAGES.into_iter().filter(|_| has_project);
     let links = pages.map(|(page, name)| link(&format!("/{page}"), name));
@@ -42,30 +43,30 @@ pub fn trouble(project: &LiveProject) -> Markup {
     project
         .trouble
         .as_ref()
-        .map_or_else(Markup::default, |trouble| {
-            let words = format!(
-                "The master does not answer: {trouble}. This page shows the last numbers received."
+        .map_or_else(Markup::default, |error| {
+            let message = format!(
+                "The master does not answer: {error}. This page shows the last numbers received."
             );
             tag("p")
                 .with("class", "alert")
                 .with("role", "alert")
-                .text(words)
+                .text(message)
         })
 }
 
 /// Renders a highlighted warning paragraph.
-pub fn alert(words: &str) -> Markup {
-    tag("p").with("class", "alert").text(words)
+pub fn alert(message: &str) -> Markup {
+    tag("p").with("class", "alert").text(message)
 }
 
-/// Returns the value of a query's field.
+/// Returns the value of a URL query parameter.
 pub fn value_of(query: &str, name: &str) -> Option<String> {
     let mut fields = form_urlencoded::parse(query.as_bytes());
     let found = fields.find(|(field, _)| field == name);
     found.map(|(_, value)| value.into_owned())
 }
 
-/// Returns the address of a page of the same project. Empty fields are left out.
+/// Builds the relative URL of a project page, omitting empty query parameters.
 fn address(page: &str, fields: &[(&str, &str)]) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.extend_pairs(fields.iter().filter(|(_, value)| !value.is_empty()));
@@ -73,30 +74,30 @@ fn address(page: &str, fields: &[(&str, &str)]) -> String {
     address.trim_end_matches('?').to_owned()
 }
 
-fn link(address: &str, words: &str) -> Markup {
-    tag("a").with("href", address).text(words)
+fn link(address: &str, label: &str) -> Markup {
+    tag("a").with("href", address).text(label)
 }
 
-/// Makes one of the links of a `nav`.
-fn choice(address: &str, words: &str, is_current: bool) -> Markup {
+/// Renders a navigation link, marked if it points to the current page.
+fn choice(address: &str, label: &str, is_current: bool) -> Markup {
     let link = tag("a").with("href", address);
     let link = if is_current {
         link.with("aria-current", "page")
     } else {
         link
     };
-    link.text(words)
+    link.text(label)
 }
 
-/// Makes a form that searches a page and keeps its other fields.
-fn search_form(page: &str, kept: &[(&str, &str)], label: &str, words: &str) -> Markup {
+/// Renders a search form. The query parameters in `preserved` are preserved as hidden fields.
+fn search_form(page: &str, preserved: &[(&str, &str)], label: &str, search_text: &str) -> Markup {
     let field = |kind, name, value: &str| {
         let input = tag("input").with("type", kind);
         input.with("name", name).with("value", value).empty()
     };
-    let kept = kept.iter().filter(|(_, value)| !value.is_empty());
-    let hidden = kept.map(|(name, value)| field("hidden", *name, value));
-    let label = tag("label").holding([text(format!("{label} ")), field("search", "words", words)]);
+    let preserved = preserved.iter().filter(|(_, value)| !value.is_empty());
+    let hidden = preserved.map(|(name, value)| field("hidden", *name, value));
+    let label = tag("label").holding([text(format!("{label} ")), field("search", "words", search_text)]);
     let form = tag("form")
         .with("action", format!("./{page}"))
         .with("role", "search");
@@ -110,5 +111,5 @@ const PAGES: [(&str, &str); 5] = [
     ("sites", "Sites"),
     ("files", "Files"),
 ];
-/// Workers or sites on a page.
+/// Maximum number of workers or sites listed on a page.
 const ROWS_MAX: usize = 100;

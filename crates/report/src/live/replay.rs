@@ -9,18 +9,18 @@ use muster_proto::{Peer, Role, TaskId};
 
 use crate::history::{Event, History};
 
-/// A project after the events so far.
+/// The state of a project, built up by applying its events in order.
 #[derive(Debug, Default)]
 pub struct Replay {
     history: History,
     /// Roles and slots of workers and foremen.
     children: BTreeMap<ChildName, (Role, u32)>,
     leased: BTreeMap<TaskId, ChildName>,
-    /// The latest failed tasks, the last one first.
+    /// The most recently failed tasks, newest first.
     pub failed: VecDeque<TaskRecord>,
 }
 
-/// A site, and a worker or foreman there.
+/// The site and name of a worker or foreman.
 type ChildName = (String, String);
 
 impl Replay {
@@ -139,7 +139,7 @@ impl Replay {
     }
 }
 
-/// Failed tasks that are kept.
+/// Maximum number of failed tasks to keep.
 const FAILED_MAX: usize = 100;
 
 #[cfg(test)]
@@ -156,10 +156,10 @@ mod tests {
         );
         let mut events = lines.into_iter().filter_map(crate::history::parse_event);
         let mut replay = Replay::default();
-        let counts = [3, 1, 9, 9].map(|more| {
+        let counts = [3, 1, 9, 9].map(|event_count| {
             events
                 .by_ref()
-                .take(more)
+                .take(event_count)
                 .for_each(|event| replay.add(event));
             let StatusReply { tasks, links, .. } = replay.status();
             (

@@ -9,7 +9,7 @@ use super::LiveProject;
 use crate::amounts::{seconds, time_unit};
 use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
 
-/// Equal steps of time.
+/// A time range divided into steps of equal length.
 #[derive(Clone, Copy, Debug)]
 pub struct Steps {
     /// The start of the first step, in milliseconds since 1970.
@@ -83,7 +83,7 @@ impl Steps {
     }
 }
 
-/// Draws the whole history, or its last `window_ms`. None if nothing has happened.
+/// Charts the whole history, or its last `window_ms`. Returns `None` if nothing has happened yet.
 pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
     let (steps, samples) = (
         Steps::of(project, window_ms, STEPS)?,
@@ -99,22 +99,22 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
             points: points.map(|(step, tasks)| (time(step), tasks)).collect(),
         }
     });
-    let counts = |name: &str, of: fn(&PhaseCounts) -> u64| {
-        let at = |step: usize| {
-            let known = samples.partition_point(|sample| sample.at_ms <= steps.begin_of(step));
+    let counts = |name: &str, count_in: fn(&PhaseCounts) -> u64| {
+        let point_at = |step: usize| {
+            let samples_before = samples.partition_point(|sample| sample.at_ms <= steps.begin_of(step));
             let first = samples
                 .iter()
                 .find(|sample| sample.phases != PhaseCounts::default());
-            let begun = first.filter(|sample| sample.begin_ms() <= steps.begin_of(step + 1));
-            let sample = samples[..known]
+            let first_if_started = first.filter(|sample| sample.begin_ms() <= steps.begin_of(step + 1));
+            let sample = samples[..samples_before]
                 .last()
                 .filter(|sample| sample.phases != PhaseCounts::default());
-            let tasks = sample.or(begun).map_or(0, |sample| of(&sample.phases));
+            let tasks = sample.or(first_if_started).map_or(0, |sample| of(&sample.phases));
             (time(step), tasks as f64)
         };
         Series {
             name: name.to_owned(),
-            points: (0..=STEPS).map(at).collect(),
+            points: (0..=STEPS).map(point_at).collect(),
         }
     };
     let running = Panel {
@@ -136,7 +136,7 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
         let begin_ms = pair[1].begin_ms();
         pair[0].phases.running > 0 && begin_ms > steps.begin_ms.max(pair[0].at_ms + GAP_MIN_MS)
     });
-    let gap = if has_gap {
+    let gap_note = if has_gap {
         " Times in which the master was down are empty; tasks may have run."
     } else {
         ""
@@ -144,7 +144,7 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
     Some(Panels {
         title: "Tasks over time.".to_owned(),
         description: format!(
-            "The chart begins {} ago. Running tasks are means over {}.{gap}",
+            "The chart begins {} ago. Running tasks are means over {}.{gap_note}",
             seconds(age_s.round()),
             seconds(steps.step_ms as f64 / 1e3)
         ),
@@ -154,7 +154,7 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
     })
 }
 
-/// The steps of the figure.
+/// Number of time steps in the chart.
 const STEPS: usize = 120;
 /// A longer gap between samples of a busy project means that the master was down.
 const GAP_MIN_MS: u64 = 2_000;

@@ -1,4 +1,4 @@
-//! The tables about sites, pools and workers that pages and terminals share.
+//! Tables of sites, pools and workers, shared by the dashboard and the command line.
 
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::Phase;
@@ -13,7 +13,8 @@ use crate::amounts::{about, bytes, count, number, percent, seconds};
 use crate::history::pool_label;
 use crate::table::Table;
 
-/// Returns the tasks and the core-hours of each person, unless the owner is alone.
+/// Tabulates each person's tasks and core-hours. Returns `None` if the project's owner is the only
+/// submitter.
 pub fn people(status: &StatusReply) -> Option<Table> {
     let columns = ["person", "queued", "running", "core-hours"];
     let mut table = Table::new(
@@ -36,7 +37,7 @@ pub fn people(status: &StatusReply) -> Option<Table> {
         .then_some(table)
 }
 
-/// The workers and the tasks of each site.
+/// Tabulates each site's workers and tasks.
 pub fn sites(sites: &[SiteActivity]) -> Table {
     let columns = [
         "site",
@@ -84,7 +85,7 @@ pub fn sites(sites: &[SiteActivity]) -> Table {
     table
 }
 
-/// Workers with their resources and tasks.
+/// Tabulates each worker's resources and tasks.
 pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
     let columns = [
         "worker",
@@ -104,21 +105,21 @@ pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
     let or_dash = |text: &str| if text.is_empty() { DASH } else { text }.to_owned();
     for worker in workers {
         let (used, shape) = (&worker.used, &worker.shape);
-        let of = |used: String, all: String| {
-            format!("{} of {all}", if worker.is_estimate { DASH } else { &used })
+        let format_usage = |used: String, total: String| {
+            format!("{} of {total}", if worker.is_estimate { DASH } else { &used })
         };
-        let gpus = (shape.gpus > 0).then(|| of(used.gpus.to_string(), shape.gpus.to_string()));
+        let gpus = (shape.gpus > 0).then(|| format_usage(used.gpus.to_string(), shape.gpus.to_string()));
         table.push([
             worker.key.name.clone(),
             worker.key.site.clone(),
             worker.host.clone(),
             or_dash(pool_of_worker(&worker.key.name).unwrap_or_default()),
             or_dash(&worker.batch_job),
-            of(
+            format_usage(
                 cores(used.cores_milli.into()),
                 cores(shape.cores_milli.into()),
             ),
-            of(
+            format_usage(
                 bytes(used.memory_bytes as f64),
                 bytes(shape.memory_bytes as f64),
             ),
@@ -141,15 +142,15 @@ pub fn workers_csv<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Str
         let (key, used, shape) = (&worker.key, &worker.used, &worker.shape);
         let pool = pool_of_worker(&key.name).unwrap_or_default();
         let names = [&key.name, &key.site, &worker.host, pool, &worker.batch_job];
-        let known = |amount: f64| (!worker.is_estimate).then_some(amount);
+        let unless_estimated = |amount: f64| (!worker.is_estimate).then_some(amount);
         let numbers = [
             Some(f64::from(shape.cores_milli) / 1e3),
-            known(f64::from(used.cores_milli) / 1e3),
+            unless_estimated(f64::from(used.cores_milli) / 1e3),
             Some(shape.memory_bytes as f64),
-            known(used.memory_bytes as f64),
+            unless_estimated(used.memory_bytes as f64),
             Some(shape.gpus.into()),
-            known(used.gpus.into()),
-            worker.time_left.map(|left| left.as_secs_f64().floor()),
+            unless_estimated(used.gpus.into()),
+            worker.time_left.map(|remaining| remaining.as_secs_f64().floor()),
             Some(worker.running().count() as f64),
         ];
         let numbers = numbers.map(|cell| cell.map(|number| number.to_string()).unwrap_or_default());
@@ -158,19 +159,19 @@ pub fn workers_csv<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Str
     table.csv()
 }
 
-/// The column of [`workers`] with the tasks.
+/// Index of the tasks column in [`workers`].
 pub const WORKER_TASKS_COLUMN: usize = 10;
 
-/// Whether each word is a part of the site, the name, the host or the batch job of a worker.
-pub fn worker_matches(worker: &WorkerInfo, words: &str) -> bool {
-    let place = format!("{}/{}", worker.key.site, worker.key.name);
-    let texts = [&place, &worker.host, &worker.batch_job];
-    words
+/// Returns whether every search term occurs in the worker's site, name, host or batch job.
+pub fn worker_matches(worker: &WorkerInfo, search_text: &str) -> bool {
+    let full_name = format!("{}/{}", worker.key.site, worker.key.name);
+    let texts = [&full_name, &worker.host, &worker.batch_job];
+    search_text
         .split_whitespace()
         .all(|word| texts.iter().any(|text| text.contains(word)))
 }
 
-/// Names the release of a worker. Releases before 0.4.0 report only a wire version.
+/// Formats a worker's release. Releases before 0.4.0 report only a wire version.
 fn release_of(worker: &WorkerInfo) -> String {
     if worker.release.is_empty() && worker.wire_version != 0 {
         format!("wire version {}", worker.wire_version)
@@ -186,28 +187,28 @@ pub fn time_left_of(worker: &WorkerInfo) -> String {
     }
     worker
         .time_left
-        .map(|left| seconds(left.as_secs_f64()))
+        .map(|remaining| seconds(remaining.as_secs_f64()))
         .unwrap_or_default()
 }
 
-/// Names the first tasks of a worker, and counts the others.
+/// Lists the IDs of a worker's first few running tasks, followed by counts of its other tasks.
 pub fn describe_tasks(worker: &WorkerInfo) -> String {
     let mut running: Vec<TaskId> = worker.running().map(|task| task.task).collect();
     running.sort_unstable();
-    let named: Vec<String> = running
+    let listed_ids: Vec<String> = running
         .iter()
         .take(TASKS_NAMED_MAX)
         .map(TaskId::to_string)
         .collect();
     let counts = [
-        (running.len() - named.len(), "more"),
+        (running.len() - listed_ids.len(), "more"),
         (worker.tasks.len() - running.len(), "staging"),
         (worker.other_tasks as usize, "of other projects"),
     ];
     let counts = counts.into_iter().filter(|(tasks, _)| *tasks > 0);
-    let counts = counts.map(|(tasks, words)| format!("{tasks} {words}"));
-    let named = (!named.is_empty()).then(|| named.join(" "));
-    named
+    let counts = counts.map(|(tasks, label)| format!("{tasks} {label}"));
+    let listed_ids = (!listed_ids.is_empty()).then(|| listed_ids.join(" "));
+    listed_ids
         .into_iter()
         .chain(counts)
         .collect::<Vec<_>>()
@@ -224,7 +225,7 @@ pub struct WaitingGroup {
     pub queue: Option<TaskId>,
 }
 
-/// Says why tasks wait.
+/// Groups the open tasks that are not running by the reason why they wait.
 pub fn wait_reasons(project: &LiveProject) -> Vec<WaitingGroup> {
     let phases = project.phases();
     let queues = project.overview.queues.iter().map(|queue| WaitingGroup {
@@ -271,7 +272,7 @@ pub fn wait_reasons(project: &LiveProject) -> Vec<WaitingGroup> {
         .collect()
 }
 
-/// Returns the size of a submit. A task that was submitted again counts once.
+/// Returns the number of tasks in a submitted batch. A resubmitted task counts once.
 pub fn tasks_of(submit: &SubmitProgress) -> u64 {
     let counts = [submit.done, submit.failed, submit.cancelled];
     counts
@@ -280,10 +281,10 @@ pub fn tasks_of(submit: &SubmitProgress) -> u64 {
         .saturating_sub(submit.retried)
 }
 
-/// Says when a submit is expected to end.
+/// Formats the estimated time until a submitted batch finishes.
 pub fn describe_end(project: &LiveProject, submit: &SubmitProgress) -> String {
     match project.expected_s_of(submit) {
-        Some(left) => format!("ends in {}", about(left)),
+        Some(remaining) => format!("ends in {}", about(remaining)),
         None if submit.open == 0 => "ended".to_owned(),
         None => "end unknown".to_owned(),
     }
@@ -308,7 +309,7 @@ pub fn run_time_of(record: &TaskRecord) -> String {
     }
 }
 
-/// Formats thousandths of cores.
+/// Formats millicores as cores.
 pub fn cores(cores_milli: u64) -> String {
     if cores_milli.is_multiple_of(1_000) {
         count(cores_milli / 1_000)
@@ -319,7 +320,7 @@ pub fn cores(cores_milli: u64) -> String {
 
 /// The placeholder for a missing value.
 const DASH: &str = "\u{2013}";
-/// Tasks that the row of a worker names.
+/// Maximum number of task IDs in a worker's row.
 const TASKS_NAMED_MAX: usize = 4;
 
 /// Returns a table of the workers by site and pool, optionally limited to one site.
@@ -346,7 +347,8 @@ pub fn pools(status: &StatusReply, site: Option<&str>) -> Table {
     table
 }
 
-/// Returns the status details of one site: its pools, their jobs' time, and its foremen.
+/// Returns the detail tables for one site: its pools, how their batch jobs spent their time, and
+/// its foremen.
 pub fn site(status: &StatusReply, name: &str) -> Vec<Table> {
     let tables = [pools(status, Some(name)), pool_times(status, name)];
     let tables = tables.into_iter().chain(foremen(status, name));
@@ -414,7 +416,7 @@ fn foremen(status: &StatusReply, name: &str) -> impl Iterator<Item = Table> {
     })
 }
 
-/// The share of requests that needed no transfer of their own.
+/// Formats the share of requests that hit the cache or joined a transfer in progress.
 pub(super) fn hit_rate(cache: &CacheStatus) -> String {
     match cache.wanted {
         0 => DASH.to_owned(),

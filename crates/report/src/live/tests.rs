@@ -128,8 +128,8 @@ fn metrics_have_a_type_each_and_escaped_labels() {
             .collect();
         assert!(text.contains(&format!("# TYPE {name} ")), "{name}");
     }
-    let open = metrics(&project(status.clone()), MetricsFormat::OpenMetrics);
-    assert!(open.ends_with("# EOF\n") && open.contains("# TYPE muster_attempts counter"));
+    let open_metrics = metrics(&project(status.clone()), MetricsFormat::OpenMetrics);
+    assert!(open_metrics.ends_with("# EOF\n") && open_metrics.contains("# TYPE muster_attempts counter"));
 }
 
 #[test]
@@ -152,8 +152,8 @@ fn the_dashboard_asks_for_metrics_that_exist() {
     assert_eq!(panels.len(), 6);
     for panel in panels {
         let query = panel["targets"][0]["expr"].as_str().expect("a query");
-        let at = query.find("muster_").expect("a metric");
-        let name = query[at..].split('{').next().expect("a name");
+        let start = query.find("muster_").expect("a metric");
+        let name = query[start..].split('{').next().expect("a name");
         assert!(text.contains(&format!("\n{name}{{")), "{name}");
     }
 }
@@ -226,7 +226,7 @@ fn the_federation_warns_of_silent_sites_paused_pools_certificates_standbys_and_r
     let mut sites = vec![site("a", "b"), site("b", "a"), site("c", "")];
     let healthy = project(with_sites(sites.clone()));
     (sites[0].is_silent, sites[2].paused_pools) = (true, vec!["gpu".to_owned()]);
-    let troubled = project(StatusReply {
+    let unhealthy = project(StatusReply {
         certificates_left: Some(Span::secs(3 * 86_400)),
         standby: Some(Box::new(StandbyStatus {
             host: "<second>".to_owned(),
@@ -241,10 +241,10 @@ fn the_federation_warns_of_silent_sites_paused_pools_certificates_standbys_and_r
         ..CatalogView::default()
     };
 
-    let page = pages::federation(&Federation::new(Some(&catalog), vec![&troubled]));
+    let page = pages::federation(&Federation::new(Some(&catalog), vec![&unhealthy]));
 
     assert!(Federation::new(None, vec![&healthy]).warnings().is_empty());
-    for words in [
+    for expected in [
         "Site a is silent",
         "Pool gpu of site c is paused",
         "expires in 3.00 d",
@@ -252,7 +252,7 @@ fn the_federation_warns_of_silent_sites_paused_pools_certificates_standbys_and_r
         "Replica r1",
         "25.0 %",
     ] {
-        assert!(page.as_str().contains(words), "{words}");
+        assert!(page.as_str().contains(expected), "{expected}");
     }
 }
 

@@ -14,7 +14,7 @@ use crate::table::Table;
 type Corner = (f64, f64);
 
 pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>) -> Figure {
-    let is_warned = |subject: Subject| warnings.iter().any(|warning| warning.subject == subject);
+    let has_warning = |subject: Subject| warnings.iter().any(|warning| warning.subject == subject);
     let replicas = federation
         .catalog
         .map_or(&[][..], |catalog| &catalog.replicas);
@@ -51,7 +51,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
         ];
         let (corner, warned) = (
             project_corner(row),
-            is_warned(Subject::Project(project.name.clone())),
+            has_warning(Subject::Project(project.name.clone())),
         );
         elements.push(node(corner, &lines, warned));
         elements.push(rectangle(&hue(row), corner, 6.0, BOX_HEIGHT_PX));
@@ -59,7 +59,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
     for (name, corner) in &corners {
         let (site, warned) = (
             &federation.sites[name],
-            is_warned(Subject::Site((*name).to_owned())),
+            has_warning(Subject::Site((*name).to_owned())),
         );
         elements.push(site_node(*corner, site, warned));
     }
@@ -67,8 +67,8 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
     let bottom = corners
         .values()
         .fold(project_corner(rows - 1).1, |low, corner| low.max(corner.1));
-    let is_cut = federation.projects.len() > BOXES_MAX || corners.len() < federation.sites.len();
-    let cut = if is_cut {
+    let is_truncated = federation.projects.len() > BOXES_MAX || corners.len() < federation.sites.len();
+    let truncation_note = if is_truncated {
         " Projects and sites that do not fit are in the tables below."
     } else {
         ""
@@ -77,7 +77,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
         id: "federation",
         title: "The federation.".to_owned(),
         description: format!(
-            "Each line is a connection; a thicker line means more running tasks. The bar of a site shows its cores, in the colour of the project that uses them.{cut}"
+            "Each line is a connection; a thicker line means more running tasks. The bar of a site shows its cores, in the colour of the project that uses them.{truncation_note}"
         ),
         width: 2.0 * MARGIN_PX + 2.0 * COLUMN_PX + BOX_WIDTH_PX,
         height: bottom + BOX_HEIGHT_PX + MARGIN_PX,
@@ -112,17 +112,18 @@ fn place_sites<'a>(federation: &Federation<'a>, top: f64) -> BTreeMap<&'a str, C
     let (mut corners, mut row) = (BTreeMap::new(), 0);
     let corner =
         |column: f64, row: usize| (MARGIN_PX + column * COLUMN_PX, top + row as f64 * ROW_PX);
-    for (root, below) in trees {
+    for (root, descendants) in trees {
         corners.extend((row < BOXES_MAX).then_some((root, corner(1.0, row))));
-        for (row, name) in (row..BOXES_MAX).zip(&below) {
+        for (row, name) in (row..BOXES_MAX).zip(&descendants) {
             corners.insert(*name, corner(2.0, row));
         }
-        row += below.len().max(1);
+        row += descendants.len().max(1);
     }
     corners
 }
 
-/// Returns each link by its ends, with the corner of its first box, its class and its running tasks.
+/// Returns the links to draw, keyed by `(from, to)`. Each value holds the corner of the source box,
+/// the CSS class and the number of running tasks.
 fn edges<'a>(
     federation: &Federation<'a>,
     corners: &BTreeMap<&'a str, Corner>,
@@ -130,17 +131,17 @@ fn edges<'a>(
 ) -> BTreeMap<(&'a str, &'a str), (Corner, String, u64)> {
     let mut edges = BTreeMap::new();
     for name in corners.keys() {
-        for part in &federation.sites[name].shares {
-            let (from, start, class) = match corners.get(part.parent_site) {
-                Some(parent) => (part.parent_site, *parent, "below".to_owned()),
-                None if part.parent_site.is_empty() && part.project < BOXES_MAX => {
-                    let project = federation.projects[part.project].name.as_str();
-                    (project, project_corner(part.project), hue(part.project))
+        for project_share in &federation.sites[name].shares {
+            let (from, start, class) = match corners.get(project_share.parent_site) {
+                Some(parent) => (project_share.parent_site, *parent, "below".to_owned()),
+                None if project_share.parent_site.is_empty() && project_share.project < BOXES_MAX => {
+                    let project = federation.projects[project_share.project].name.as_str();
+                    (project, project_corner(project_share.project), hue(project_share.project))
                 }
                 None => continue,
             };
             let (.., running) = edges.entry((from, *name)).or_insert((start, class, 0_u64));
-            *running = running.saturating_add(part.load.running);
+            *running = running.saturating_add(project_share.load.running);
         }
     }
     edges
@@ -148,7 +149,7 @@ fn edges<'a>(
 
 fn edge(from: Corner, to: Corner, class: &str, running: u64, is_silent: bool) -> Markup {
     let (x0, y0) = (from.0 + BOX_WIDTH_PX, from.1 + BOX_HEIGHT_PX / 2.0);
-    // Two sites of the last column are joined on their right.
+    // If both sites are in the last column, connect their right edges.
     let x1 = if from.0 < to.0 { to.0 } else { x0 };
     let (y1, bend) = (
         to.1 + BOX_HEIGHT_PX / 2.0,
@@ -163,7 +164,7 @@ fn edge(from: Corner, to: Corner, class: &str, running: u64, is_silent: bool) ->
         .empty()
 }
 
-fn site_node(corner: Corner, site: &Site<'_>, is_warned: bool) -> Markup {
+fn site_node(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
     let summary = site.summary;
     let size = if summary.is_silent {
         "silent".to_owned()
@@ -179,19 +180,19 @@ fn site_node(corner: Corner, site: &Site<'_>, is_warned: bool) -> Markup {
     let (width, mut left, top) = (BOX_WIDTH_PX - 32.0, corner.0 + 16.0, corner.1 + 53.0);
     let track = rectangle("track", (left, top), width, 10.0);
     let end = left + width;
-    let parts = site.shares.iter().map(|part| {
-        let part_width = (width * share(part.load.cores_milli as f64, summary.cores_milli as f64))
+    let parts = site.shares.iter().map(|project_share| {
+        let part_width = (width * share(project_share.load.cores_milli as f64, summary.cores_milli as f64))
             .min(end - left);
         left += part_width;
         rectangle(
-            &hue(part.project),
+            &hue(project_share.project),
             (left - part_width, top),
             part_width,
             10.0,
         )
     });
     all([
-        node(corner, &[summary.site.clone(), size], is_warned),
+        node(corner, &[summary.site.clone(), size], has_warning),
         track,
         all(parts),
     ])
@@ -221,10 +222,10 @@ fn replica_row(replicas: &[(String, Option<&str>)]) -> Markup {
     all(title.into_iter().chain(boxes))
 }
 
-fn node(corner: Corner, lines: &[String], is_warned: bool) -> Markup {
-    let class = if is_warned { "node warned" } else { "node" };
+fn node(corner: Corner, lines: &[String], has_warning: bool) -> Markup {
+    let class = if has_warning { "node warned" } else { "node" };
     let lines = lines.iter().enumerate().map(|(row, line)| {
-        let (class, letters) = if row == 0 {
+        let (class, max_chars) = if row == 0 {
             ("direct", 26)
         } else {
             ("tick", 36)
@@ -233,10 +234,10 @@ fn node(corner: Corner, lines: &[String], is_warned: bool) -> Markup {
             corner.0 + 16.0,
             corner.1 + 23.0 + 20.0 * row as f64,
             class,
-            &shorten(line, letters),
+            &shorten(line, max_chars),
         )
     });
-    let mark = is_warned.then(|| {
+    let mark = has_warning.then(|| {
         label(
             corner.0 + BOX_WIDTH_PX - 18.0,
             corner.1 + 23.0,
@@ -248,16 +249,16 @@ fn node(corner: Corner, lines: &[String], is_warned: bool) -> Markup {
     all([frame].into_iter().chain(lines).chain(mark))
 }
 
-fn heading((left, top): Corner, words: &str) -> Markup {
-    label(left, top - 10.0, "tick", words)
+fn heading((left, top): Corner, text: &str) -> Markup {
+    label(left, top - 10.0, "tick", text)
 }
 
-fn label(x: f64, y: f64, class: &str, words: &str) -> Markup {
+fn label(x: f64, y: f64, class: &str, text: &str) -> Markup {
     tag("text")
         .with("class", class)
         .at("x", x)
         .at("y", y)
-        .text(words)
+        .text(text)
 }
 
 fn rectangle(class: &str, (x, y): Corner, width: f64, height: f64) -> Markup {
@@ -269,13 +270,13 @@ fn rectangle(class: &str, (x, y): Corner, width: f64, height: f64) -> Markup {
         .empty()
 }
 
-/// Returns the classes that give the colour of a project.
+/// Returns the CSS classes for a project's colour.
 fn hue(project: usize) -> String {
     format!("hue s{}", project % 6)
 }
 
-fn shorten(text: &str, letters: usize) -> String {
-    match text.char_indices().nth(letters) {
+fn shorten(text: &str, max_chars: usize) -> String {
+    match text.char_indices().nth(max_chars) {
         Some((end, _)) => format!("{}\u{2026}", &text[..end]),
         None => text.to_owned(),
     }
@@ -286,5 +287,5 @@ const BOX_WIDTH_PX: f64 = 256.0;
 const BOX_HEIGHT_PX: f64 = 76.0;
 const COLUMN_PX: f64 = 364.0;
 const ROW_PX: f64 = 92.0;
-/// Boxes in a column.
+/// Maximum number of boxes in a column.
 const BOXES_MAX: usize = 24;

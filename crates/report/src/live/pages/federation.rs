@@ -1,4 +1,5 @@
-//! The page of a federation: warnings, a diagram, and tables of projects, sites and shares.
+//! The dashboard's federation page: warnings, a diagram, a table of projects, and each project's
+//! share of each site.
 
 use muster_proto::phase::Phase;
 
@@ -12,10 +13,10 @@ use crate::markup::{Markup, all, tag};
 use crate::page::section;
 use crate::table::Table;
 
-/// Returns the page. The pages of each project are below `/p/NAME/`.
+/// Renders the page. It links to each project's pages under `/p/NAME/`.
 pub fn federation(federation: &Federation<'_>) -> Markup {
     let warnings = federation.warnings();
-    let listed = warnings
+    let alerts = warnings
         .iter()
         .take(WARNINGS_MAX)
         .map(|warning| alert(&warning.text));
@@ -32,7 +33,7 @@ pub fn federation(federation: &Federation<'_>) -> Markup {
     all([
         section(
             "Warnings",
-            listed.chain(summary.map(|words| tag("p").text(words))),
+            alerts.chain(summary.map(|message| tag("p").text(message))),
         ),
         section(
             "Projects, sites and links",
@@ -58,9 +59,9 @@ fn projects(federation: &Federation<'_>) -> Table {
         .chain(phases.map(Phase::label));
     let mut table = Table::new("Tasks of each project", columns.chain(["standby"]));
     for (row, project) in federation.projects.iter().enumerate() {
-        let (status, is_known) = (&project.overview.status, project.trouble.is_none());
+        let (status, is_reachable) = (&project.overview.status, project.trouble.is_none());
         let counts = phases.map(|phase| {
-            if is_known {
+            if is_reachable {
                 count(project.phases().get(phase))
             } else {
                 "\u{2013}".to_owned()
@@ -83,15 +84,15 @@ fn projects(federation: &Federation<'_>) -> Table {
                 .chain(counts)
                 .chain([standby.unwrap_or_else(|| "none".to_owned())]),
         );
-        let pages = format!("/p/{}/", project.name);
-        for (column, phase) in (2..).zip(phases).filter(|_| is_known) {
+        let base_url = format!("/p/{}/", project.name);
+        for (column, phase) in (2..).zip(phases).filter(|_| is_reachable) {
             table.link(
                 row,
                 column,
-                format!("{pages}tasks?state={}", phase.as_str()),
+                format!("{base_url}tasks?state={}", phase.as_str()),
             );
         }
-        table.link(row, 0, pages);
+        table.link(row, 0, base_url);
     }
     table
 }
@@ -110,25 +111,25 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
     let mut table = Table::new("What each project uses of each site", columns);
     for (name, site) in &federation.sites {
         let summary = site.summary;
-        let own = [
+        let site_cells = [
             (*name).to_owned(),
             count(summary.workers),
             cores(summary.cores_milli),
         ];
-        let busy = site.shares.iter().filter(|share| share.load.running > 0);
-        for part in busy.clone() {
-            let (row, project) = (table.rows.len(), &federation.projects[part.project].name);
+        let active_shares = site.shares.iter().filter(|share| share.load.running > 0);
+        for project_share in active_shares.clone() {
+            let (row, project) = (table.rows.len(), &federation.projects[project_share.project].name);
             let used = percent(share(
-                part.load.cores_milli as f64,
+                project_share.load.cores_milli as f64,
                 summary.cores_milli as f64,
             ));
             let cells = [
                 project.clone(),
-                count(part.load.running),
-                cores(part.load.cores_milli),
+                count(project_share.load.running),
+                cores(project_share.load.cores_milli),
                 used,
             ];
-            table.push(own.iter().cloned().chain(cells));
+            table.push(site_cells.iter().cloned().chain(cells));
             table.link(row, 1, format!("/p/{project}/workers?site={name}"));
             table.link(
                 row,
@@ -136,13 +137,13 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
                 format!("/p/{project}/tasks?state=running&site={name}"),
             );
         }
-        if busy.count() == 0 {
+        if active_shares.count() == 0 {
             let cells = if site.shares.is_empty() || summary.is_silent {
                 ["unknown", "\u{2013}", "\u{2013}", "\u{2013}"]
             } else {
                 ["none", "0", "0", "0.0 %"]
             };
-            table.push(own.into_iter().chain(cells.map(str::to_owned)));
+            table.push(site_cells.into_iter().chain(cells.map(str::to_owned)));
         }
     }
     let projects = federation.projects.iter();
@@ -152,5 +153,5 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
     ]
 }
 
-/// Warnings that are listed.
+/// Maximum number of warnings to list.
 const WARNINGS_MAX: usize = 50;

@@ -14,7 +14,7 @@ use crate::outcome::describe_group;
 use crate::page::section;
 use crate::table::Table;
 
-/// Returns the overview. The field `window` of `query` chooses the time that its figure shows.
+/// Renders the overview page. The `window` query parameter selects the chart's time range.
 pub fn overview(project: &LiveProject, query: &str) -> Markup {
     let pools = Some(tables::pools(&project.overview.status, None));
     let pools = pools.filter(|pools| pools.rows.iter().any(|row| row[0].contains('/')));
@@ -35,18 +35,18 @@ pub fn overview(project: &LiveProject, query: &str) -> Markup {
     ])
 }
 
-fn headline(class: &str, what: &str, value: Markup) -> Markup {
-    let parts = [tag("dt").text(what), tag("dd").holding([value])];
+fn headline(class: &str, label: &str, value: Markup) -> Markup {
+    let parts = [tag("dt").text(label), tag("dd").holding([value])];
     tag("div").with("class", class).holding(parts)
 }
 
 fn phases(project: &LiveProject) -> Markup {
     let phases = project.phases();
     let shown = phases.shown().map(|(phase, tasks)| {
-        let list = address("tasks", &[("state", phase.as_str())]);
+        let list_url = address("tasks", &[("state", phase.as_str())]);
         let label = format!("{tasks} {}", phase.label());
         let number = tag("a")
-            .with("href", list)
+            .with("href", list_url)
             .with("aria-label", label)
             .text(count(tasks));
         headline(phase.as_str(), phase.label(), number)
@@ -63,7 +63,7 @@ fn phases(project: &LiveProject) -> Markup {
         .holding(shown.chain(forgotten))
 }
 
-/// The workers, their cores, the rate and the expected end.
+/// Renders the worker count, core usage, task rate and estimated time remaining.
 fn figures(project: &LiveProject) -> Markup {
     let (mut workers, mut cores, mut used) = (0_u64, 0_u64, 0_u64);
     for site in project.sites() {
@@ -74,18 +74,18 @@ fn figures(project: &LiveProject) -> Markup {
     let or_dash = |value: Option<String>| text(value.unwrap_or_else(|| "\u{2013}".to_owned()));
     let end = project
         .expected_s()
-        .map(|left| format!("in {}", about(left)));
+        .map(|remaining_s| format!("in {}", about(remaining_s)));
     let cores = format!("{} of {}", tables::cores(used), tables::cores(cores));
-    let of_sites = [
+    let site_headlines = [
         headline("workers", "workers", link("./workers", &count(workers))),
         headline("cores", "cores for this project", link("./workers", &cores)),
     ];
-    let of_sites = of_sites
+    let site_headlines = site_headlines
         .into_iter()
         .filter(|_| project.overview.status.activity.is_some());
     tag("dl")
         .with("class", "headlines minor")
-        .holding(of_sites.chain([
+        .holding(site_headlines.chain([
             headline(
                 "rate",
                 "tasks a second",
@@ -96,8 +96,8 @@ fn figures(project: &LiveProject) -> Markup {
 }
 
 fn over_time(project: &LiveProject, window: &str) -> Markup {
-    let found = WINDOWS.iter().find(|(name, ..)| *name == window);
-    let (window, _, window_ms) = found.unwrap_or(&WINDOWS[0]);
+    let selected = WINDOWS.iter().find(|(name, ..)| *name == window);
+    let (window, _, window_ms) = selected.unwrap_or(&WINDOWS[0]);
     let Some(figure) = stream::figure(project, *window_ms) else {
         return section(
             "History",
@@ -105,7 +105,7 @@ fn over_time(project: &LiveProject, window: &str) -> Markup {
         );
     };
     let choices = WINDOWS
-        .map(|(name, words, _)| choice(&address("", &[("window", name)]), words, name == *window));
+        .map(|(name, label, _)| choice(&address("", &[("window", name)]), label, name == *window));
     let choices = tag("nav").with("aria-label", "Time shown").holding(choices);
     section("History", [choices, figure.draw("live").html()])
 }
@@ -134,11 +134,11 @@ fn failures(project: &LiveProject) -> Markup {
         .iter()
         .map(|(tasks, _)| *tasks)
         .fold(0, u64::saturating_add);
-    let further = project.phases().failed.saturating_sub(grouped);
-    if further > 0 {
+    let ungrouped = project.phases().failed.saturating_sub(grouped);
+    if ungrouped > 0 {
         table.push([
             "other or older failures".to_owned(),
-            count(further),
+            count(ungrouped),
             String::new(),
             String::new(),
             String::new(),
@@ -156,7 +156,7 @@ fn failures(project: &LiveProject) -> Markup {
     }
 }
 
-/// Says why tasks wait.
+/// Renders the table of reasons why open tasks are not running.
 fn reasons(project: &LiveProject) -> Markup {
     let mut table = Table::new("Open tasks that are not running", ["phase", "tasks", "why"]);
     for (row, reason) in tables::wait_reasons(project).into_iter().enumerate() {
@@ -169,7 +169,8 @@ fn reasons(project: &LiveProject) -> Markup {
             .queue
             .map(|task| task.0.to_string())
             .unwrap_or_default();
-        // No link, because no task filter selects exactly the remaining queued tasks.
+        // Omit the link, because no task filter selects exactly the queued tasks that the rows
+        // above do not cover.
         if reason.phase == Phase::Queued && queue.is_empty() && row > 0 {
             continue;
         }
@@ -215,5 +216,5 @@ const WINDOWS: [(&str, &str, Option<u64>); 4] = [
     ("hour", "last hour", Some(3_600_000)),
     ("minutes", "last 5 minutes", Some(300_000)),
 ];
-/// Links of the master on the overview.
+/// Maximum number of the master's connections to list on the overview.
 const LINKS_SHOWN_MAX: usize = 10;

@@ -1,4 +1,4 @@
-//! The pages of a project's sites and files.
+//! The dashboard's sites page and files page for a project.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use crate::markup::{Markup, all, tag};
 use crate::page::{beside, section};
 use crate::table::Table;
 
-/// The sites with their tasks, pools, files and links.
+/// Renders the sites page, with each site's tasks, pools, cache and connections.
 pub fn sites(project: &LiveProject) -> Markup {
     let status = &project.status;
     let foremen = status.sites.iter().map(|site| &site.peer.site);
@@ -87,7 +87,7 @@ pub fn files(project: &LiveProject) -> Markup {
     all(sections.chain([section("Bytes by link", [links(project, ROWS_MAX)])]))
 }
 
-/// The tasks and workers of each site, with links to their lists.
+/// Renders each site's task and worker counts, linked to the detailed lists.
 pub(super) fn site_table(project: &LiveProject) -> Markup {
     let mut table = tables::sites(project.sites());
     for (row, site) in project.sites().iter().enumerate() {
@@ -102,7 +102,8 @@ pub(super) fn site_table(project: &LiveProject) -> Markup {
     }
 }
 
-/// The workers and foremen that are linked to the master, the largest first.
+/// Renders the workers and foremen that are connected to the master, ordered by descending slot
+/// count.
 pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
     let columns = [
         "site/name",
@@ -114,8 +115,8 @@ pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
         "round trip",
     ];
     let mut table = Table::new("Linked to the master", columns);
-    let below = project.status.links.iter().filter(|link| link.is_below);
-    let mut links: Vec<&LinkStatus> = below.collect();
+    let children = project.status.links.iter().filter(|link| link.is_below);
+    let mut links: Vec<&LinkStatus> = children.collect();
     links.sort_by_key(|link| (Reverse(link.slots), &link.peer));
     for link in links.iter().take(rows_max) {
         table.push([
@@ -128,10 +129,10 @@ pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
             format!("{:.1} ms", link.rtt_us as f64 / 1e3),
         ]);
     }
-    let more = links.len().saturating_sub(rows_max);
-    let more = (more > 0).then(|| tag("p").text(format!("and {} more", count(more as u64))));
+    let omitted = links.len().saturating_sub(rows_max);
+    let omitted = (omitted > 0).then(|| tag("p").text(format!("and {} more", count(omitted as u64))));
     if !links.is_empty() {
-        all([table.html()].into_iter().chain(more))
+        all([table.html()].into_iter().chain(omitted))
     } else if project.sites().is_empty() {
         alert(
             "No worker or site is connected. Start one with muster worker, muster foreman or \
@@ -144,10 +145,11 @@ pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
 
 /// Lists actual and entitled shares, once for each site and project.
 pub(super) fn share_list<'a>(notes: impl Iterator<Item = &'a Sentence<Note>>) -> Markup {
-    // Each master has its own copy of a site's note, possibly from a different time.
+    // Deduplicate the notes, because each master reports its own copy of a site's note, possibly
+    // from a different time.
     let mut distinct: Vec<&Sentence<Note>> = Vec::new();
     for note in notes {
-        distinct.retain(|known| !known.is_like(note));
+        distinct.retain(|existing| !existing.is_like(note));
         distinct.push(note);
     }
     let texts = BTreeSet::from_iter(distinct.iter().map(ToString::to_string));

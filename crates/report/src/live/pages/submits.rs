@@ -1,4 +1,4 @@
-//! The progress bars of a project's submits.
+//! Renders a progress bar for each submit (a batch of tasks that were submitted together).
 
 use std::cmp::Reverse;
 
@@ -17,14 +17,14 @@ pub(super) fn submits(project: &LiveProject) -> Markup {
     let mut submits: Vec<&SubmitProgress> = project.overview.submits.iter().rev().collect();
     // Sort by total size, so that the order is stable as tasks end.
     submits.sort_by_key(|submit| Reverse((submit.open > 0).then(|| tasks_of(submit))));
-    let shown = submits
+    let listed_open = submits
         .iter()
         .map(|submit| submit.open)
         .fold(0, u64::saturating_add);
-    let further = project.phases().open().saturating_sub(shown);
-    let further = (further > 0).then(|| {
-        let words = format!("Open tasks of other submits: {}", count(further));
-        tag("p").holding([link(&address("tasks", &[("state", "open")]), &words)])
+    let other_open = project.phases().open().saturating_sub(listed_open);
+    let other_open = (other_open > 0).then(|| {
+        let label = format!("Open tasks of other submits: {}", count(other_open));
+        tag("p").holding([link(&address("tasks", &[("state", "open")]), &label)])
     });
     if submits.is_empty() {
         return Markup::default();
@@ -33,13 +33,13 @@ pub(super) fn submits(project: &LiveProject) -> Markup {
         .into_iter()
         .filter_map(|submit| item(project, submit));
     let list = tag("ul").with("class", "submits").holding(items);
-    section("Submits", [list].into_iter().chain(further))
+    section("Submits", [list].into_iter().chain(other_open))
 }
 
 fn item(project: &LiveProject, submit: &SubmitProgress) -> Option<Markup> {
     let (first, _) = submit.ranges.first()?;
     let id = first.0.to_string();
-    let list = |state| address("tasks", &[("state", state), ("submit", &id)]);
+    let list_url = |state| address("tasks", &[("state", state), ("submit", &id)]);
     let command = project
         .commands
         .get(first)
@@ -47,7 +47,7 @@ fn item(project: &LiveProject, submit: &SubmitProgress) -> Option<Markup> {
     let command = command.map_or_else(|| format!("tasks from {id} on"), |command| cut(command));
     let age_s = project.overview.at_ms.saturating_sub(submit.at_ms) / 1_000;
     let origin = format!("{}, {} ago", submit.person, seconds(age_s as f64));
-    let title = [link(&list(""), &command), tag("span").text(origin)];
+    let title = [link(&list_url(""), &command), tag("span").text(origin)];
     let counts = [
         ("done", submit.done),
         ("failed", submit.failed),
@@ -56,7 +56,7 @@ fn item(project: &LiveProject, submit: &SubmitProgress) -> Option<Markup> {
     ];
     let counts = counts.into_iter().filter(|(_, tasks)| *tasks > 0);
     let counts =
-        counts.map(|(state, tasks)| link(&list(state), &format!("{} {state}", count(tasks))));
+        counts.map(|(state, tasks)| link(&list_url(state), &format!("{} {state}", count(tasks))));
     let retried = (submit.retried > 0)
         .then(|| tag("span").text(format!("{} submitted again", count(submit.retried))));
     let end = tag("span")

@@ -1,4 +1,4 @@
-//! The page of one task.
+//! The dashboard's detail page for one task.
 
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::Phase;
@@ -45,7 +45,8 @@ pub fn task(record: Option<&TaskRecord>, output: &LiveOutput, history: &[String]
     ])
 }
 
-/// Shows text as it is. A progress line that rewrites itself becomes several lines.
+/// Renders preformatted text. Carriage returns become line breaks, so each update of a progress
+/// indicator gets its own line.
 fn preformatted(text: &str) -> Markup {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     tag("pre").with("tabindex", "0").text(text)

@@ -1,4 +1,4 @@
-//! The list of a project's tasks.
+//! The dashboard's task list, with filters and pagination.
 
 use muster_proto::TaskId;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
@@ -16,7 +16,7 @@ use crate::table::Table;
 pub struct TaskChoice {
     /// Selects tasks of this kind.
     pub kind: TaskKind,
-    /// The first task to look at.
+    /// The task ID at which the page starts.
     pub from: u64,
     /// Selects tasks with all of these words in their site, host, category, command or standard
     /// error.
@@ -25,7 +25,7 @@ pub struct TaskChoice {
     pub site: String,
     /// Selects tasks on this worker. Ignored if empty.
     pub worker: String,
-    /// Selects the tasks of the submit that begins with this task.
+    /// Selects the batch of submitted tasks that starts with this task.
     pub submit: Option<TaskId>,
     /// Selects tasks that failed with the same message as this task.
     pub like: Option<TaskId>,
@@ -78,22 +78,22 @@ impl TaskChoice {
         }
     }
 
-    /// Whether a task has the chosen kind, place and words.
+    /// Returns whether a task matches the phase, site, worker and search terms.
     pub fn includes(&self, record: &TaskRecord) -> bool {
         let texts = || {
             let texts = [&record.site, &record.host, &record.category, &record.stderr];
             texts.into_iter().chain(&record.command)
         };
-        let is_of_kind = match self.kind {
+        let kind_matches = match self.kind {
             TaskKind::All => true,
             TaskKind::Open => [TaskState::Waiting, TaskState::Running].contains(&record.state),
             TaskKind::In(phase) => record.phase() == phase,
         };
-        let places = [(&self.site, &record.site), (&self.worker, &record.host)];
-        is_of_kind
-            && places
+        let locations = [(&self.site, &record.site), (&self.worker, &record.host)];
+        kind_matches
+            && locations
                 .iter()
-                .all(|(chosen, own)| chosen.is_empty() || chosen == own)
+                .all(|(expected, actual)| expected.is_empty() || expected == actual)
             && (self.words.split_whitespace()).all(|word| texts().any(|text| text.contains(word)))
     }
 
@@ -120,7 +120,7 @@ impl TaskChoice {
         )
     }
 
-    /// Returns the links and the form that change the choice.
+    /// Renders the links and the search form that change the filter.
     fn controls(&self) -> Markup {
         let kinds = TaskKind::all().map(|kind| {
             let other = TaskChoice {
@@ -137,37 +137,37 @@ impl TaskChoice {
             choice(&other.address(1), label, kind == self.kind)
         });
         let fields = self.fields();
-        let kept: Vec<(&str, &str)> = fields[..6]
+        let preserved: Vec<(&str, &str)> = fields[..6]
             .iter()
             .map(|(name, value)| (*name, value.as_str()))
             .collect();
-        let limits = [
+        let active_filters = [
             "site",
             "worker",
             "tasks submitted with task",
             "tasks that failed like task",
             "tasks queued with task",
         ];
-        let limits = limits
+        let active_filters = active_filters
             .iter()
-            .zip(&kept[1..])
+            .zip(&preserved[1..])
             .filter(|(_, (_, value))| !value.is_empty());
-        let limits: Vec<String> = limits
-            .map(|(words, (_, value))| format!("{words} {value}"))
+        let active_filters: Vec<String> = active_filters
+            .map(|(description, (_, value))| format!("{description} {value}"))
             .collect();
-        let limits = (!limits.is_empty()).then(|| {
-            let all = link(&address("tasks", &kept[..1]), "Show all");
-            tag("p").holding([text(format!("Only {}. ", limits.join(", "))), all])
+        let active_filters = (!active_filters.is_empty()).then(|| {
+            let all = link(&address("tasks", &preserved[..1]), "Show all");
+            tag("p").holding([text(format!("Only {}. ", active_filters.join(", "))), all])
         });
         tag("div").holding([
             tag("nav").with("aria-label", "Phases").holding(kinds),
             search_form(
                 "tasks",
-                &kept,
+                &preserved,
                 "Site, worker, category, command or error",
                 &self.words,
             ),
-            limits.unwrap_or_default(),
+            active_filters.unwrap_or_default(),
         ])
     }
 }
@@ -200,13 +200,13 @@ pub fn tasks(
             tables::cut(&record.shown_command().join(" ")),
         ]);
     }
-    let more = next.map(|next| tag("p").holding([link(&choice.address(next), "next tasks")]));
+    let next_link = next.map(|next| tag("p").holding([link(&choice.address(next), "next tasks")]));
     all([
         choice.controls(),
         all(notes.iter().map(|note| alert(note))),
         failures_alike(choice, records),
         table.html(),
-        more.unwrap_or_default(),
+        next_link.unwrap_or_default(),
     ])
 }
 

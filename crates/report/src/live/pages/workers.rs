@@ -1,4 +1,4 @@
-//! The list of the workers at all sites.
+//! The dashboard's list of workers at all sites, with filters and pagination.
 
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::{WorkerInfo, WorkerPage};
@@ -12,7 +12,7 @@ use crate::markup::{Markup, all, tag};
 pub struct WorkerChoice {
     site: String,
     words: String,
-    /// The number of chosen workers on earlier pages.
+    /// Pagination offset: the number of matching workers on earlier pages.
     skipped: usize,
 }
 
@@ -30,25 +30,25 @@ impl WorkerChoice {
 
 /// Renders one page of workers.
 pub fn workers(choice: &WorkerChoice, page: &WorkerPage) -> Markup {
-    let is_chosen = |worker: &&WorkerInfo| {
+    let matches_filter = |worker: &&WorkerInfo| {
         (choice.site.is_empty() || worker.key.site == choice.site)
             && worker_matches(worker, &choice.words)
     };
-    let chosen: Vec<&WorkerInfo> = page.workers.iter().filter(is_chosen).collect();
-    let shown: Vec<&WorkerInfo> = chosen
+    let matching: Vec<&WorkerInfo> = page.workers.iter().filter(matches_filter).collect();
+    let on_page: Vec<&WorkerInfo> = matching
         .iter()
         .copied()
         .skip(choice.skipped)
         .take(ROWS_MAX)
         .collect();
-    let mut table = worker_table(shown.iter().copied());
-    let at = if choice.site.is_empty() {
+    let mut table = worker_table(on_page.iter().copied());
+    let site_suffix = if choice.site.is_empty() {
         String::new()
     } else {
         format!(" at {}", choice.site)
     };
-    table.caption = format!("{}{at}", counted(chosen.len(), "worker"));
-    for (row, worker) in shown.iter().enumerate() {
+    table.caption = format!("{}{site_suffix}", counted(matching.len(), "worker"));
+    for (row, worker) in on_page.iter().enumerate() {
         let fields = [
             ("state", "open"),
             ("site", &*worker.key.site),
@@ -59,7 +59,7 @@ pub fn workers(choice: &WorkerChoice, page: &WorkerPage) -> Markup {
         }
     }
     let next = choice.skipped.saturating_add(ROWS_MAX);
-    let more = (next < chosen.len()).then(|| {
+    let next_link = (next < matching.len()).then(|| {
         let skip = next.to_string();
         let fields = [
             ("site", &*choice.site),
@@ -77,6 +77,6 @@ pub fn workers(choice: &WorkerChoice, page: &WorkerPage) -> Markup {
         ),
         all(page.notes.iter().map(|note| alert(&note.to_string()))),
         table.html(),
-        more.unwrap_or_default(),
+        next_link.unwrap_or_default(),
     ])
 }
