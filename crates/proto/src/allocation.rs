@@ -10,7 +10,7 @@ pub enum AllocationMode {
     /// The resources that were requested at submission.
     #[default]
     Fixed,
-    /// The most that any task of its category has used.
+    /// The peak usage of any task in the same category.
     Max,
     /// The allocation that minimizes unused resources, weighted by the run times of the tasks.
     MinWaste,

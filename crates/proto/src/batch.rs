@@ -2,17 +2,19 @@
 
 use crate::limits::{BATCH_MAX, BODY_BYTES_MAX};
 
-/// Cuts `items` into batches of at most [`BATCH_MAX`] items and [`BODY_BYTES_MAX`] bytes by `weight`, in order.
+/// Splits `items`, in order, into batches of at most [`BATCH_MAX`] items and [`BODY_BYTES_MAX`]
+/// bytes. `weight` returns an item's size in bytes.
 ///
-/// An item heavier than the limit gets a batch of its own. Linear in the number of items.
+/// An item larger than the limit gets a batch of its own. Runs in linear time.
 pub fn cut<T>(items: impl IntoIterator<Item = T>, weight: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     cut_after(BATCH_MAX, items, weight).collect()
 }
 
-/// Like [`cut`], but into smaller batches, for the frames that every task passes through.
+/// Like [`cut`], but makes smaller batches. Used for the high-volume frames that are sent for every
+/// task.
 ///
-/// The receiver can work on the first frame while the others are under way, and the decoded items of
-/// one frame fit its CPU's cache.
+/// Small batches let the receiver process the first frame while the others are in flight, and keep
+/// a decoded frame within its CPU cache.
 pub fn cut_small<T>(
     items: impl IntoIterator<Item = T>,
     weight: impl Fn(&T) -> usize,
@@ -52,5 +54,6 @@ fn cut_after<T>(
     })
 }
 
-/// With 128 or 4 096 items, `muster bench dispatch --null` is about a tenth slower.
+/// Maximum number of items in a small batch. With 128 or 4096 items, `muster bench dispatch --null`
+/// is about 10 % slower.
 const SMALL_BATCH_MAX: usize = 256;

@@ -12,11 +12,12 @@ use crate::task::{
 };
 use crate::{HERE, RelPath, os_text};
 
-/// A set of capabilities. The number of each bit is a part of the wire format.
+/// A set of capabilities. The bit positions are part of the wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Capabilities(u64);
 
-/// Defines the capabilities: each with its bit, and its name in messages.
+/// Defines the capabilities. Each row gives a constant's name, its bit, and how error messages
+/// describe it.
 macro_rules! capabilities {
     ($($name:ident = $bit:literal, $text:literal;)*) => {
         impl Capabilities {
@@ -60,18 +61,18 @@ capabilities! {
 impl Capabilities {
     /// The empty set.
     pub const NONE: Capabilities = Capabilities(0);
-    /// The capabilities that only a task's master needs.
+    /// The capabilities that only the master needs to support, not its foremen or workers.
     pub const OF_MASTERS: Capabilities = Capabilities(
         Self::PACING.0 | Self::DEPENDENCIES.0 | Self::RENAMED_INPUTS.0 | Self::DESTINATIONS.0,
     );
 
-    /// Returns the capabilities that `other` lacks.
+    /// Returns the capabilities in `self` that `other` lacks.
     #[must_use]
     pub const fn without(self, other: Capabilities) -> Capabilities {
         Capabilities(self.0 & !other.0)
     }
 
-    /// Returns the capabilities that `other` has too.
+    /// Returns the intersection of the two sets.
     #[must_use]
     pub const fn within(self, other: Capabilities) -> Capabilities {
         Capabilities(self.0 & other.0)
@@ -106,7 +107,7 @@ impl fmt::Display for Capabilities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named = Capabilities::NAMED
             .iter()
-            .filter(|(one, _)| self.contains(*one));
+            .filter(|(capability, _)| self.contains(*capability));
         let mut names: Vec<&str> = named.map(|(_, name)| *name).collect();
         names.extend((!Capabilities::ALL.contains(*self)).then_some("options of a later release"));
         f.write_str(&names.join("; "))
@@ -172,7 +173,7 @@ impl TaskBody {
 }
 
 impl Capabilities {
-    /// Returns the capabilities needed for a task that weighs `bytes`, including its template.
+    /// Returns the capabilities needed for a task whose size, including its template, is `bytes`.
     pub const fn of_weight(bytes: usize) -> Capabilities {
         Capabilities::LARGE_TASKS.when(bytes > BODY_BYTES_MAX)
     }
@@ -187,17 +188,17 @@ fn needs_of_text(text: &str) -> Capabilities {
 }
 
 fn needs_of_files(inputs: &[InputFile], outputs: &[OutputFile]) -> Capabilities {
-    let of_name = |name: &RelPath| {
-        let is_outer = name.levels_up() > 0 || name.as_str() == HERE;
-        needs_of_text(name.as_str()) | Capabilities::OUTER_PATHS.when(is_outer)
+    let name_needs = |name: &RelPath| {
+        let is_dot_or_parent = name.levels_up() > 0 || name.as_str() == HERE;
+        needs_of_text(name.as_str()) | Capabilities::OUTER_PATHS.when(is_dot_or_parent)
     };
-    let of_output = |output: &OutputFile| {
+    let output_needs = |output: &OutputFile| {
         let (directory, _) = output.name.as_str().rsplit_once('/').unwrap_or_default();
         let is_pattern = output.need != OutputNeed::Required && directory.contains(['*', '?']);
-        of_name(&output.name)
+        name_needs(&output.name)
             | Capabilities::DIRECTORY_PATTERNS.when(is_pattern)
             | Capabilities::SNAPSHOTS.when(output.when == ReturnWhen::Checkpoint)
     };
-    let inputs = inputs.iter().map(|input| of_name(&input.name));
-    inputs.chain(outputs.iter().map(of_output)).collect()
+    let inputs = inputs.iter().map(|input| name_needs(&input.name));
+    inputs.chain(outputs.iter().map(output_needs)).collect()
 }

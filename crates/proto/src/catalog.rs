@@ -1,9 +1,10 @@
 //! The data model of the catalog: registered items, commands, queries and responses, and (in
 //! [`raft`]) the messages between its replicas.
 //!
-//! A key is a kind and a name. An item is a value with its owner and, if it is leased, the length
-//! of its lease. Each change has a [`Revision`]; watches deliver changes in that order. A command
-//! carries a [`CommandId`], so that a repeated command is applied once.
+//! The catalog's replicated key-value store is called the directory. A key consists of a kind and a
+//! name. An item is a value with its owner and an optional lease. Each change has a [`Revision`],
+//! and watches deliver changes in revision order. A command carries a [`CommandId`], so that a
+//! retried command is applied only once.
 
 mod bounds;
 pub mod raft;
@@ -14,16 +15,16 @@ use crate::ids::{CopyId, Epoch, MasterId, MirrorId};
 use crate::peer::{Peer, Role};
 use crate::time::Span;
 
-/// The storage of one replica: drawn at random when its journal is created, and never reused after that journal is
-/// lost.
+/// Identifies a replica's storage. The id is chosen at random when the replica's journal is
+/// created.
 ///
-/// A replica whose disk was wiped is another node, so it cannot vote twice.
+/// A replica whose disk was wiped gets a new id, so it cannot vote twice under the old id.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct NodeId(pub u64);
 
-/// The number of a change of the directory, counted from 1; `Revision(0)` is before the first.
+/// The sequence number of a directory change, starting at 1. `Revision(0)` precedes all changes.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -148,7 +149,7 @@ pub struct Project {
     pub version: String,
 }
 
-/// The project that uses a name.
+/// Records which project owns a project name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectClaim {
     /// Identifies the project's state, including all copies of it.
@@ -169,7 +170,8 @@ pub struct PrimaryRecord {
     pub copy: CopyId,
     /// A random number that identifies the process.
     pub process: u64,
-    /// The mirror that has everything that was acknowledged, if a standby is in sync.
+    /// The replication stream of a standby that has all acknowledged work. `None` if no standby is
+    /// in sync.
     pub standby: Option<MirrorId>,
 }
 
@@ -230,7 +232,7 @@ pub struct Item {
 pub struct CommandId {
     /// The session, from [`CommandReply::SessionOpened`].
     pub session: u64,
-    /// Counted upwards within the session. A session has one pending command at a time.
+    /// Increases with each command in the session. A session has one pending command at a time.
     pub seq: u64,
 }
 
@@ -289,7 +291,8 @@ pub enum CatalogCommand {
     },
     /// Removes a setting, weight or revocation.
     Delete { key: Key, expect: Precondition },
-    /// Raises the version of the command semantics by one, once every replica knows it.
+    /// Raises the command version, which determines the commands that the catalog accepts, by one.
+    /// Every replica must support the new version.
     #[serde(rename = "Fence")]
     SetCommandVersion {
         #[serde(rename = "meaning")]
@@ -298,7 +301,8 @@ pub enum CatalogCommand {
     /// Proposed by the catalog itself: ends a lease that was not renewed.
     Expire {
         key: Key,
-        /// The renewals that the leader has seen; if there was another, the item stays.
+        /// The renewal count that the leader saw. If the lease has been renewed since, the item is
+        /// kept.
         renewals: u64,
     },
     /// Proposed by the catalog itself: the hash of the leader's state after the entry at `index`.
@@ -318,12 +322,12 @@ pub enum CatalogCommand {
         /// Whether to take the name over from another project of the same owner.
         replaces: bool,
     },
-    /// Removes the name of a project, unless a later process has it or a standby may take it. Needs
-    /// command version 2.
+    /// Releases a project name, unless a newer master process holds it or a standby may take over.
+    /// Needs command version 2.
     Release {
         key: Key,
         master: MasterId,
-        /// The epoch of the process that asks.
+        /// The epoch of the requesting master.
         epoch: Epoch,
     },
     /// Replaces the record of a master's primary, by compare-and-set. Needs command version 2.
@@ -389,7 +393,7 @@ pub enum Refusal {
         /// The version of the item, 0 if there is none.
         version: u64,
     },
-    /// The role may not do this.
+    /// The requester's role does not permit the command.
     NotAllowed,
     /// The value does not fit the kind of the key, or exceeds a limit.
     Malformed,
@@ -402,7 +406,7 @@ pub enum Refusal {
     /// already applied.
     #[serde(rename = "Forgotten")]
     UnknownSession,
-    /// The session has a later command already.
+    /// The session has already sent a later command.
     #[serde(rename = "Late")]
     AlreadySuperseded,
     /// The command needs a later command version than the catalog has.
@@ -434,7 +438,6 @@ pub enum Query {
     Get(Key),
     /// Lists the matching items, in order of names.
     List {
-        /// The items to list.
         filter: Filter,
         /// Returns only names after this one.
         after: Option<String>,
@@ -579,7 +582,7 @@ pub enum Response {
     Found(ItemPage),
     /// Changes in order and without gaps.
     Changes {
-        /// The changes; none if there were none in time.
+        /// Empty if nothing changed before the watch timed out.
         changes: Vec<Change>,
         /// The revision for the next watch.
         revision: Revision,

@@ -1,4 +1,5 @@
-//! Certificate requests, and the data that defines whom a federation trusts.
+//! Certificate requests and trust lists. A federation is the set of processes that share one
+//! certificate authority.
 //!
 //! A process generates its own key and requests a certificate. The request is forwarded to a
 //! process that can read the authority's key. Each request is signed, so the processes that forward
@@ -16,14 +17,15 @@ use crate::wire::bounded_decoder;
 pub const CERTIFICATE_MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of times that a request is forwarded.
 pub const HOPS_MAX: u8 = 4;
-/// The maximum number of revoked keys that a federation remembers. `muster key rotate` makes the
-/// revocations unnecessary.
+/// The maximum number of revoked keys that a federation remembers. After `muster key rotate`,
+/// earlier revocations are no longer needed.
 pub const REVOCATIONS_MAX: usize = 4_096;
 /// The maximum length of the reason for a revocation.
 pub const REASON_BYTES_MAX: usize = 200;
-/// The site of people that were invited.
+/// The site name in the certificates of invited users.
 pub const PEOPLE: &str = "people";
-/// The site under which a master knows a deputy: the account of a standby with an owner's rights.
+/// The site name that a master uses for deputies. A deputy is an account that runs a standby master
+/// and has an owner's rights.
 pub const DEPUTIES: &str = "deputies";
 
 /// The name in the certificate that a site's workers share while the authority is unreachable. Each
@@ -34,16 +36,16 @@ pub const SHARED_WORKER: &str = "shared";
 pub const DAY_MS: u64 = 86_400_000;
 /// The lifetime of a certificate. Certificates are renewed daily.
 pub const CERTIFICATE_LIFE_MS: u64 = 30 * DAY_MS;
-/// The lifetime of a worker's certificate that its site requests. With daily renewal, three weeks
-/// always remain.
+/// The lifetime of a worker certificate that the worker's site requests. With daily renewal, it is
+/// always valid for at least three more weeks.
 pub const WORKER_LIFE_MS: u64 = 22 * DAY_MS;
-/// The time for which a certificate that has expired may still be renewed.
+/// How long after its expiry a certificate may still be renewed.
 pub const RENEWABLE_MS: u64 = 365 * DAY_MS;
 
 /// A request for a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateRequest {
-    /// A [`WantedCertificate`] in postcard.
+    /// A postcard-encoded [`WantedCertificate`].
     pub wanted: Vec<u8>,
     /// The certificate of the key that signed the request: either a federation member's or an
     /// invitation's.
@@ -56,7 +58,7 @@ pub struct CertificateRequest {
 /// The certificate that a process asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedCertificate {
-    /// A certificate that the process has signed itself, with the key to be certified.
+    /// A self-signed certificate that contains the key to be certified.
     pub applicant: Vec<u8>,
     /// `None` requests the invitation's role.
     pub role: Option<Role>,
@@ -69,10 +71,10 @@ pub struct WantedCertificate {
 /// The reply to a request for a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CertificateReply {
-    /// The certificate, and what the federation trusts.
+    /// The new certificate and the federation's trust list.
     Issued(Vec<u8>, Trust),
-    /// A reserve certificate and its key, both in PEM, handed out by a foreman that cannot reach
-    /// the authority.
+    /// A previously issued spare certificate and its key, both in PEM. A foreman hands it out when
+    /// it cannot reach the authority.
     Reserve(String, Option<Trust>),
     Refused(CertificateRefusal),
 }
@@ -134,10 +136,10 @@ impl CertificateRefusal {
 
 const JOINING: &str = "a person who joins";
 
-/// Asks a process whether it has another list of trusted and revoked keys.
+/// Asks a peer whether its list of trusted and revoked keys differs from the sender's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustQuery {
-    /// The sender's certificate. The handshake has shown that it has the key.
+    /// The sender's certificate. The handshake has proved that the sender holds the private key.
     pub certificate: Vec<u8>,
     /// The version of the sender's trust list.
     pub number: u64,
@@ -189,8 +191,8 @@ impl WantedCertificate {
     /// invalid names.
     pub fn decode(bytes: &[u8]) -> Option<WantedCertificate> {
         let wanted: WantedCertificate = decode(bytes)?;
-        let is_site = wanted.site.as_deref().is_none_or(is_name);
-        (is_site && is_name(&wanted.name)).then_some(wanted)
+        let is_site_valid = wanted.site.as_deref().is_none_or(is_name);
+        (is_site_valid && is_name(&wanted.name)).then_some(wanted)
     }
 }
 
@@ -209,9 +211,9 @@ impl CertificateReply {
 /// A federation's trust list, signed by its newest authority. Any process may forward it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trust {
-    /// The authorities that followed the first.
+    /// The chain of authorities that replaced the original authority.
     pub successors: Vec<Successor>,
-    /// A [`TrustList`] in postcard.
+    /// A postcard-encoded [`TrustList`].
     pub list: Vec<u8>,
     /// The signature of the newest authority.
     pub signature: Vec<u8>,
@@ -257,27 +259,27 @@ impl TrustList {
     /// Decodes a list; `None` for malformed input, trailing bytes or an exceeded limit.
     pub fn decode(bytes: &[u8]) -> Option<TrustList> {
         let list: TrustList = decode(bytes)?;
-        let is_line =
+        let is_valid_reason =
             |text: &str| text.len() <= REASON_BYTES_MAX && !text.contains(char::is_control);
-        let are_lines = list.revoked.iter().all(|key| is_line(&key.reason));
-        (are_lines && list.revoked.len() <= REVOCATIONS_MAX).then_some(list)
+        let are_reasons_valid = list.revoked.iter().all(|key| is_valid_reason(&key.reason));
+        (are_reasons_valid && list.revoked.len() <= REVOCATIONS_MAX).then_some(list)
     }
 }
 
 /// Decodes a message of the certificate protocol; `None` for malformed input or trailing bytes.
 pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Option<T> {
-    let (value, left) = bounded_decoder::take(bytes).ok()?;
-    (left == 0).then_some(value)
+    let (value, trailing_bytes) = bounded_decoder::take(bytes).ok()?;
+    (trailing_bytes == 0).then_some(value)
 }
 
 /// Returns the maximum lifetime of a certificate for `wanted` that `holder` requests, or `None` if
 /// the request is not allowed.
 ///
-/// The match has no default arm: a new role without a row does not build.
+/// The match has no wildcard arm, so that adding a role forces a decision here.
 pub fn derived_lifetime_ms(holder: &Peer, wanted: &Peer) -> Option<u64> {
     let is_same_site = holder.site == wanted.site;
     match (holder.role, wanted.role) {
-        // An owner may do all that the project needs.
+        // A user is an owner, and may request a certificate for any role.
         (Role::User, Role::Worker) => Some(WORKER_LIFE_MS),
         (
             Role::User,
@@ -292,7 +294,7 @@ pub fn derived_lifetime_ms(holder: &Peer, wanted: &Peer) -> Option<u64> {
         (Role::Master, Role::Master)
         | (Role::Foreman, Role::Foreman)
         | (Role::Catalog, Role::Catalog) => is_same_site.then_some(CERTIFICATE_LIFE_MS),
-        // For the commands of the person who runs the daemon.
+        // The person who runs a daemon needs these certificates to run commands on its host.
         (Role::Master, Role::Submitter) => {
             (is_same_site && holder.name == wanted.name).then_some(CERTIFICATE_LIFE_MS)
         }
@@ -327,7 +329,8 @@ pub fn derived_lifetime_ms(holder: &Peer, wanted: &Peer) -> Option<u64> {
     }
 }
 
-/// Returns the person whose commands run on a host that has joined as `member`, if they may submit.
+/// Returns the user name for commands on a host that joined as `member`, or `None` if that role may
+/// not submit tasks.
 pub fn person_of(member: &Peer) -> Option<&str> {
     matches!(member.role, Role::User | Role::Submitter | Role::Master).then_some(&member.name)
 }
@@ -335,7 +338,7 @@ pub fn person_of(member: &Peer) -> Option<&str> {
 /// Returns the identity with which a submitter acts in their own project, or `None` if `peer` is
 /// not a submitter who owns the project.
 pub fn as_project_owner(peer: &Peer, owner: Option<&str>) -> Option<Peer> {
-    // Earlier releases let people join under the reserved name.
+    // Exclude the reserved name `OWNER`, because earlier releases let anyone join under it.
     let is_owner = peer.role == Role::Submitter
         && peer.name != crate::served_people::OWNER
         && owner == Some(&peer.name);

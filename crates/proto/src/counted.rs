@@ -1,4 +1,5 @@
-//! Counted resources, such as licences, of which a worker or a project has a limited number.
+//! Counted resources: named resources, such as licences, that a worker or a project has in a
+//! limited quantity.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +10,7 @@ use crate::Resources;
 use crate::limits::{COUNTED_MAX, COUNTED_WORKERS_MAX, WORKERS_PER_SHAPE_MAX};
 use crate::peer::is_name;
 
-/// An amount of each counted resource. No amount is zero.
+/// Maps resource names to amounts. Zero amounts are not stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Counted(BTreeMap<String, u32>);
@@ -23,7 +24,7 @@ pub struct CountedWorker {
 }
 
 impl Counted {
-    /// No counted resource.
+    /// The empty set of resources.
     pub const NONE: Counted = Counted(BTreeMap::new());
 
     /// Whether there are no resources.
@@ -86,12 +87,12 @@ impl Counted {
 
     /// Splits the amounts into the resources that `other` also has, and the rest.
     pub fn split_by(&self, other: &Counted) -> (Counted, Counted) {
-        let (named, rest) = self
+        let (shared, rest) = self
             .0
             .clone()
             .into_iter()
             .partition(|(name, _)| other.get(name) > 0);
-        (Counted(named), Counted(rest))
+        (Counted(shared), Counted(rest))
     }
 
     /// Whether there are at most [`COUNTED_MAX`] resources, each with a valid name and a nonzero
@@ -104,7 +105,7 @@ impl Counted {
     }
 }
 
-/// Later amounts of a name replace earlier ones.
+/// If a name occurs more than once, its last amount wins.
 impl<S: AsRef<str>> FromIterator<(S, u32)> for Counted {
     fn from_iter<I: IntoIterator<Item = (S, u32)>>(amounts: I) -> Counted {
         let mut counted = Counted::NONE;
@@ -122,7 +123,7 @@ impl fmt::Display for Counted {
     }
 }
 
-/// Whether the workers of an offer are within their limits.
+/// Returns whether a list of worker kinds and their counts is within the protocol's limits.
 pub(crate) fn are_within(workers: &[(CountedWorker, u32)]) -> bool {
     let is_within = |(worker, count): &(CountedWorker, u32)| {
         worker.counted.is_within() && (1..=WORKERS_PER_SHAPE_MAX).contains(count)

@@ -1,8 +1,8 @@
 //! Errors as a command reports them: a message, a code with a page in `docs/errors`, and an exit
 //! code.
 //!
-//! Each error type implements [`Diagnostic`] where it is defined; the command line prints any of
-//! them alike.
+//! Each error type implements [`Diagnostic`] next to its definition, so the command line can print
+//! all errors in the same format.
 
 use std::error::Error;
 
@@ -19,7 +19,7 @@ pub trait Diagnostic: Error {
     }
 }
 
-/// Any [`Diagnostic`]: what commands return.
+/// A boxed [`Diagnostic`], the error type that commands return.
 pub type CommandError = Box<dyn Diagnostic + Send + Sync>;
 
 impl<E: Diagnostic + Send + Sync + 'static> From<E> for CommandError {
@@ -37,9 +37,10 @@ pub enum ExitCode {
     Failed = 1,
     /// The command line, or a file that it names, is invalid.
     Usage = 2,
-    /// The other side cannot be reached or refuses; for a write to the catalog: its outcome is unknown.
+    /// The peer is unreachable or refused the request. Also used when the outcome of a catalog
+    /// write is unknown.
     Unreachable = 3,
-    /// A time limit passed; for `muster journal`: the journal is damaged.
+    /// A time limit expired. `muster journal` uses this code for a damaged journal.
     TimedOut = 4,
     /// Tasks were cancelled.
     Cancelled = 5,

@@ -20,8 +20,8 @@ const HEX: &[u8; 16] = b"0123456789abcdef";
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Every path in a store contains a digest, so a `write!` for each byte would be noticeably
-        // slow.
+        // Encode into a buffer instead of calling `write!` for each byte. This is a hot path,
+        // because every path in a store contains a digest.
         let mut text = [0; 64];
         for (pair, byte) in text.chunks_exact_mut(2).zip(self.0) {
             pair.copy_from_slice(&[byte >> 4, byte & 0xf].map(|half| HEX[usize::from(half)]));
@@ -72,14 +72,14 @@ mod tests {
         assert_eq!(digest.to_string().parse(), Ok(digest));
         let long = "0".repeat(65);
         let upper = "A".repeat(64);
-        for hostile in [
+        for invalid_text in [
             "",
             "00",
             long.as_str(),
             upper.as_str(),
             "../../../etc/passwd",
         ] {
-            assert_eq!(hostile.parse::<Digest>(), Err(InvalidDigest), "{hostile}");
+            assert_eq!(invalid_text.parse::<Digest>(), Err(InvalidDigest), "{invalid_text}");
         }
     }
 }

@@ -1,10 +1,11 @@
-//! Decides whether an earlier task's outcome can be reused (U2, U3). The command line uses this to
-//! resume a run, and masters use it for tasks with keys.
+//! Decides whether an earlier task's outcome can be reused. The command line uses this to resume a
+//! run (guarantee U2). Masters use it so that tasks submitted with the same idempotency key have
+//! one result (guarantee U3).
 //!
 //! The caller finds the last task with the same identity and describes it as an [`EarlierTask`].
-//! The command line builds the description from its record and the master's reply, and a master
-//! builds it from its key table. [`runs_again`] then applies the same rule to both. A task with a
-//! key always uses [`Resumed::Unchanged`].
+//! The command line builds the description from its local record of the run and the master's reply,
+//! and a master builds it from its key table. [`runs_again`] then applies the same rule to both. A
+//! task with a key always uses [`Resumed::Unchanged`].
 
 /// Which earlier outcomes a resumed run keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,9 +25,9 @@ pub enum Resumed {
 pub enum EarlierTask {
     /// There was no earlier task, or it was interrupted.
     Absent,
-    /// The task is open at a master, exactly as it would be submitted now.
+    /// The task is still unfinished at a master, with the same inputs and options.
     Open,
-    /// The task is open at a master, with different inputs or options.
+    /// The task is still unfinished at a master, with different inputs or options.
     OpenOutdated,
     Failed,
     /// The task succeeded, and nothing has changed since.
@@ -41,12 +42,12 @@ pub enum EarlierTask {
 /// task is reused.
 pub fn runs_again(earlier: EarlierTask, resumed: Resumed) -> bool {
     match earlier {
-        // An outdated open task would return the result of a task that is no longer wanted.
+        // Replace an outdated unfinished task, because its result is no longer wanted.
         EarlierTask::Absent | EarlierTask::OpenOutdated => true,
-        // `--resume` keeps failures, and only runs what has not ended.
+        // `--resume` keeps failures, and only runs tasks that have not finished.
         EarlierTask::Failed => resumed != Resumed::Ended,
         EarlierTask::Open | EarlierTask::Succeeded => resumed == Resumed::Nothing,
-        // A recorded success runs again only if the user has asked for that (U2).
+        // Rerun a successful task only if the user asked to rerun all tasks or changed tasks.
         EarlierTask::OlderInput | EarlierTask::LostOutput => {
             matches!(resumed, Resumed::Nothing | Resumed::Unchanged)
         }

@@ -17,7 +17,8 @@ pub struct FeaturedWorker {
     pub counted: Counted,
 }
 
-/// Returns the first workers that fit into an offer.
+/// Returns the longest prefix of `workers` that fits the size limits of an offer, the message in
+/// which a child lists its kinds of workers.
 pub fn within_offer<'a>(
     workers: impl IntoIterator<Item = &'a FeaturedWorker>,
 ) -> impl Iterator<Item = &'a FeaturedWorker> {
@@ -43,7 +44,7 @@ pub const PROCESSOR: &str = "x86-64-v";
 /// automatically.
 pub const LIBRARY: &str = "glibc-2.";
 
-/// Whether a feature names the generation of a GPU. Workers detect it automatically.
+/// Returns whether a feature names a GPU architecture. Workers detect these features automatically.
 pub fn is_of_gpu(feature: &str) -> bool {
     let version = feature
         .strip_prefix("sm_")
@@ -64,7 +65,7 @@ pub fn processor_level(offered: &BTreeSet<String>) -> u8 {
     levels.max().unwrap_or(0)
 }
 
-/// Whether a worker with these features can run the tasks of a template.
+/// Returns whether `offered` includes every feature that the template requires.
 pub fn suffice(offered: &BTreeSet<String>, template: &Template) -> bool {
     template
         .features

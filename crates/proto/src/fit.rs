@@ -1,5 +1,8 @@
-//! Decides whether a task fits a worker. Schedulers and pools both use these functions, so a pool
-//! starts no worker that the scheduler would leave idle.
+//! Decides whether a task fits a worker. Both the schedulers and the pools, which start workers as
+//! batch jobs or over ssh, use these functions. A pool therefore never starts a worker that the
+//! scheduler would leave idle.
+//!
+//! An in-place task runs in the submitter's directory on a shared filesystem instead of a sandbox.
 
 use std::collections::BTreeSet;
 
@@ -38,23 +41,25 @@ pub struct WorkerLimits {
     pub unseen_places: BTreeSet<u64>,
 }
 
-/// The worker time that a task needs, inferred from earlier jobs that ended before it finished.
+/// How much remaining time a task needs on a worker, inferred from batch jobs that ended before the
+/// task finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TimeNeed {
-    /// The worker needs more than this time left, unless its whole job is no longer. In that case
-    /// the task is tried anyway.
+    /// The task should go to a worker with more than this time left. A worker whose total time does
+    /// not exceed this value may still try the task.
     Preferred(Span),
-    /// The worker needs more than this time left, because the task has already used up a shorter
-    /// job.
+    /// The worker must have more than this time left, because the task has already used up an
+    /// entire batch job.
     Required(Span),
 }
 
 impl TimeNeed {
-    /// Whether a worker that has `left` of its `whole` time would end too soon for the task.
-    pub fn exceeds(self, left: Span, whole: Span) -> bool {
+    /// Returns whether a worker with `time_left` remaining out of `total_time` would stop too soon for the
+    /// task.
+    pub fn exceeds(self, time_left: Span, total_time: Span) -> bool {
         match self {
-            TimeNeed::Preferred(span) => outlasts(None, Some(span), left, whole),
-            TimeNeed::Required(span) => outlasts(Some(span), None, left, whole),
+            TimeNeed::Preferred(span) => outlasts(None, Some(span), time_left, total_time),
+            TimeNeed::Required(span) => outlasts(Some(span), None, time_left, total_time),
         }
     }
 }
@@ -85,13 +90,13 @@ pub enum Misfit {
 }
 
 impl Request {
-    /// Returns the thousandths of GPUs that the request occupies.
+    /// Returns the total GPU usage, in thousandths of a GPU.
     #[inline]
     pub fn gpu_milli(&self) -> u64 {
         u64::from(self.resources.gpus) * u64::from(self.milli_of_each_gpu())
     }
 
-    /// Returns the thousandths that the request occupies of each of its GPUs.
+    /// Returns the share of each GPU that the request uses, in thousandths.
     #[inline]
     pub fn milli_of_each_gpu(&self) -> u32 {
         if self.gpu_share_milli == 0 {
@@ -152,27 +157,28 @@ impl WaitingTasks {
         (!self.is_estimate && self.span > Span::ZERO).then_some(self.span)
     }
 
-    /// Returns why an idle worker that has been connected for `age` takes none of these tasks.
+    /// Returns why an idle worker that has been connected for `age` cannot run these tasks, or
+    /// `None` if it can.
     pub fn misfit(&self, worker: &WorkerLimits, age: Span) -> Option<Misfit> {
         if self.request().times_in(&worker.shape, &worker.counted) == 0 {
-            let lack = self.resources.minus(&worker.shape);
-            let lacks = [
-                (lack.cores_milli > 0, Misfit::Cores),
-                (lack.gpus > 0, Misfit::Gpus),
-                (lack.memory_bytes > 0, Misfit::Memory),
-                (lack.disk_bytes > 0, Misfit::Disk),
+            let shortfall = self.resources.minus(&worker.shape);
+            let checks = [
+                (shortfall.cores_milli > 0, Misfit::Cores),
+                (shortfall.gpus > 0, Misfit::Gpus),
+                (shortfall.memory_bytes > 0, Misfit::Memory),
+                (shortfall.disk_bytes > 0, Misfit::Disk),
             ];
-            let first = lacks.into_iter().find(|(is_lacking, _)| *is_lacking);
+            let first = checks.into_iter().find(|(is_lacking, _)| *is_lacking);
             return Some(first.map_or(Misfit::Counted, |(_, misfit)| misfit));
         }
         let mut features = self.features.split_ascii_whitespace();
         if let Some(feature) = features.find(|feature| !worker.features.contains(*feature)) {
             return Some(Misfit::Feature(feature.to_owned()));
         }
-        let usual = self.is_estimate.then_some(self.span);
-        let is_too_short = |whole: Span| {
-            outlasts(self.time_limit(), usual, whole - age, whole)
-                || (self.time_need).is_some_and(|need| need.exceeds(whole - age, whole))
+        let typical_run_time = self.is_estimate.then_some(self.span);
+        let is_too_short = |total_time: Span| {
+            outlasts(self.time_limit(), typical_run_time, total_time - age, total_time)
+                || (self.time_need).is_some_and(|need| need.exceeds(total_time - age, total_time))
         };
         if worker.time.is_some_and(is_too_short) {
             return Some(Misfit::Time);
@@ -184,23 +190,24 @@ impl WaitingTasks {
     }
 }
 
-/// Whether a task would outlast a worker that has `left` of its `whole` time: by its time limit or,
-/// without one, by its usual run time. A task that usually exceeds the whole time is tried, because
-/// it may be a short one.
-pub fn outlasts(limit: Option<Span>, usual: Option<Span>, left: Span, whole: Span) -> bool {
+/// Returns whether a task would outlast a worker with `time_left` remaining out of `total_time`.
+///
+/// Uses the task's time limit if it has one, and otherwise its typical run time. A typical run time
+/// of `total_time` or more is ignored, because this particular task may be shorter.
+pub fn outlasts(limit: Option<Span>, typical_run_time: Option<Span>, time_left: Span, total_time: Span) -> bool {
     match limit {
-        Some(limit) => limit >= left,
-        None => usual.is_some_and(|usual| usual < whole && usual >= left),
+        Some(limit) => limit >= time_left,
+        None => typical_run_time.is_some_and(|typical_run_time| typical_run_time < total_time && typical_run_time >= time_left),
     }
 }
 
-/// Returns the part of a worker's time limit in which it runs tasks.
+/// Returns a worker's time limit minus the margin for shutting down.
 pub fn usable_time(limit: Span) -> Span {
     Span(limit.0 - SHUTDOWN_MARGIN.0.min(limit.0 / 10))
 }
 
-/// Returns the id by which pools distinguish the directories of in-place tasks: the FNV-1a hash of
-/// the marker, or 0 for a sandbox.
+/// Returns an id for an in-place task's directory: the FNV-1a hash of the marker that identifies
+/// the directory. Returns 0 for a sandboxed task, which has no marker.
 pub fn place_id(marker: &str) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     if marker.is_empty() {

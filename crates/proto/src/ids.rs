@@ -1,10 +1,10 @@
-//! Identifiers: numbers with a type of their own, so that they cannot be mixed up.
+//! Newtypes for numeric identifiers.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Declares an identifier: a number with an order, and a prefix for display.
+/// Declares an ordered numeric identifier that is displayed with a prefix.
 macro_rules! id {
     ($(#[$doc:meta])* $name:ident($inner:ty), $prefix:literal) => {
         $(#[$doc])*
@@ -20,42 +20,45 @@ macro_rules! id {
 }
 
 id!(
-    /// A master's queue: drawn at random when its journal is made, constant for the life of that journal.
+    /// Identifies a master's queue. Chosen at random when the journal is created, and kept across
+    /// restarts.
     MasterId(u64), "m"
 );
 id!(
-    /// One start of a master, drawn at random. A task is identified by its number and by the
-    /// incarnation that issued the number.
+    /// A random id for one run of a master process. A task is identified by its number together
+    /// with the incarnation that issued the number.
     Incarnation(u64), "i"
 );
 id!(
-    /// A task of one master, numbered from 1 in order of submission. A restore skips numbers.
+    /// Identifies a task within one master. Tasks are numbered from 1 in order of submission, with
+    /// a gap after a restore.
     TaskId(u64), "t"
 );
 id!(
-    /// The number of a template, given by its master and never used twice.
+    /// Identifies a task template within one master. Never reused.
     TemplateId(u32), "k"
 );
 id!(
-    /// Orders the starts of a master. A higher epoch fences a lower one, and each restart adds one.
+    /// A counter that increases each time a master starts. A higher epoch fences a lower one.
     Epoch(u32), "e"
 );
 id!(
-    /// A connection of a process, numbered by that process.
+    /// Identifies a connection within one process.
     LinkId(u32), "l"
 );
 id!(
-    /// The position of a record in a journal, counted from 1; `Lsn(0)` is before the first.
+    /// A log sequence number: the position of a journal record, starting at 1. `Lsn(0)` precedes
+    /// all records.
     Lsn(u64), "j"
 );
 
 id!(
-    /// One state directory of a master. A copy of the directory has another number.
+    /// Identifies a master's state directory. A copy of the directory has a different id.
     CopyId(u64), "c"
 );
 id!(
-    /// One replication stream from a primary to a standby, beginning with a snapshot; drawn at
-    /// random.
+    /// A random id for one replication stream from a primary to a standby. Each stream begins with
+    /// a snapshot.
     MirrorId(u64), "r"
 );
 
@@ -89,7 +92,7 @@ impl fmt::Display for AttemptNo {
     }
 }
 
-/// An attempt at a task. A comparison shows which of two attempts is the later one.
+/// Identifies one execution of a task. Later attempts at the same task compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AttemptId {
     pub key: TaskKey,
@@ -98,7 +101,6 @@ pub struct AttemptId {
 }
 
 impl AttemptId {
-    /// Returns the attempt at a master's task.
     pub fn new(master: MasterId, task: TaskId, attempt_no: AttemptNo) -> Self {
         Self {
             key: TaskKey { master, task },

@@ -1,13 +1,13 @@
-//! The formats of earlier releases, and their conversions to and from the model.
+//! The formats of earlier releases, and their conversions to and from the current types.
 //!
 //! Earlier releases speak wire version 1 or a version from 8 on. Versions 2 to 7 were never
 //! released. Version 9 introduced tagged fields, so it needs only the conversions in `v9` and
 //! `sentences`.
 //!
 //! Versions 1 and 8 have their own types here, which also read journal schemas up to 7. One set of
-//! types is enough, because each schema only appended variants. These types are frozen. They share
-//! with the current model only parts whose encoding is unchanged, such as paths, resources and
-//! failures. Golden files check those parts.
+//! types is enough, because each schema only appended variants. These types must not change. They
+//! reuse current types only where the encoding is unchanged, for example paths, resources and
+//! failures, and golden-file tests check those encodings.
 
 pub mod frames;
 pub mod outcome;
@@ -29,8 +29,8 @@ const TAGGED_VERSION: u16 = 9;
 /// The wire version of release 0.5.
 pub(crate) const ELEVENTH_VERSION: u16 = 11;
 
-/// Returns the version to speak to a peer that supports versions up to `newest`. Versions 2 to 7
-/// were never released, so such peers get version 1.
+/// Returns the version to use with a peer that supports versions up to `newest`. Versions 2 to 7
+/// were never released, so they fall back to version 1.
 pub fn spoken_version(newest: u16) -> u16 {
     if newest < LAST_VERSION {
         FIRST_VERSION

@@ -1,12 +1,12 @@
 //! The data types that masters, foremen, workers, catalog replicas and users share.
 //!
-//! Everything here is plain data with its rules: identifiers, time, resources, tasks, outcomes, the
-//! limits of everything, the frames of the wire, and the trait that every state machine implements.
-//! There is no clock, socket or file here, so every other crate may depend on this one.
+//! The crate contains plain data and its validation rules: identifiers, time, resources, tasks,
+//! outcomes, system limits, wire frames, and the trait that every state machine implements. It
+//! performs no IO and reads no clock, so every other crate may depend on it.
 //!
 //! Start with [`task`] and [`outcome`], then [`wire`] (messages), then [`machine`] (state
-//! machines). [`tagged`] is how types gain fields, and [`legacy`] has the formats of earlier
-//! releases.
+//! machines). [`tagged`] lets types add fields compatibly, and [`legacy`] has the formats of
+//! earlier releases.
 //!
 //! # Where to change what
 //!

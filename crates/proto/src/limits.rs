@@ -1,7 +1,16 @@
-//! The limits of the system, with their units.
+//! System-wide limits and timeouts.
 //!
 //! A peer that exceeds a limit is disconnected. A user's request that exceeds a limit is refused
 //! with an error that names the limit.
+//!
+//! Terms used below:
+//!
+//! - A template holds the settings that a group of tasks shares.
+//! - An offer lists a child's workers by shape, that is, by cores, memory, disk and GPUs.
+//! - A pool starts workers as batch jobs or over ssh.
+//! - A task is leased ahead if a site receives it before its predecessors have finished.
+//! - A reserve is a set of waiting tasks that a site may start while its master is unreachable.
+//! - An in-place task runs in the user's own directory instead of a sandbox.
 
 use crate::time::Span;
 
@@ -9,9 +18,10 @@ use crate::time::Span;
 
 /// Maximum bytes in the name of a site, process or project. Any DNS label fits.
 pub const NAME_BYTES_MAX: usize = 64;
-/// Bytes of a host's name; POSIX's `HOST_NAME_MAX`, and more than DNS allows.
+/// Maximum bytes in a host name: POSIX's `HOST_NAME_MAX`, which is more than DNS allows.
 pub const HOST_BYTES_MAX: usize = 255;
-/// Bytes of a relative path; half of Linux's `PATH_MAX`, so that a state directory fits before it.
+/// Maximum bytes in a relative path. Half of Linux's `PATH_MAX`, so that it can be joined to a
+/// state directory.
 pub const PATH_BYTES_MAX: usize = 2_048;
 /// Maximum bytes in a URL. Every server accepts this length.
 pub const URL_BYTES_MAX: usize = 2_048;
@@ -29,9 +39,9 @@ pub const TEXT_BYTES_MAX: usize = 32 << 10;
 
 // One task.
 
-/// Tasks and outputs for which one task waits.
+/// Maximum number of tasks and outputs that one task can depend on.
 pub const PREDECESSORS_MAX: usize = 100_000;
-/// Input or output files of one task or template.
+/// Maximum number of input or output files in a task or template.
 pub const FILES_PER_TASK_MAX: usize = 4_096;
 /// Maximum number of outputs that are returned as separate files. Above this, small outputs are
 /// packed into archives.
@@ -51,28 +61,28 @@ pub const WRITING_TASKS_MAX: usize = 32;
 /// How often writing a file to site storage may fail before the task fails. The retry delays add up
 /// to a minute.
 pub const WRITE_TRIES_MAX: u32 = 6;
-/// Environment entries of one template.
+/// Maximum number of environment variables in a template.
 pub const ENVIRONMENT_MAX: usize = 1_024;
 /// Maximum number of resource limits that an in-place task inherits; Linux has 16.
 pub const PROCESS_LIMITS_MAX: usize = 32;
-/// Preferred hosts of one template.
+/// Maximum number of preferred hosts in a template.
 pub const PREFERRED_MAX: usize = 64;
 /// Maximum bytes from the end of stdout or stderr that an outcome includes. Longer streams are
 /// transferred as files.
 pub const TAIL_BYTES_MAX: usize = 4 << 10;
-/// Names of killed processes in one result.
+/// Maximum number of killed processes that a result names.
 pub const KILLED_PROCESSES_MAX: usize = 4;
 /// The size of stdout or stderr at which a task is killed if the disk has less than this amount
 /// free. Workers of earlier releases kill the task regardless of free space.
 pub const STREAM_BYTES_MAX: u64 = 1 << 30;
-/// Bytes of outputs after which an attempt fails.
+/// An attempt fails if its outputs exceed this size.
 pub const OUTPUT_BYTES_MAX: u64 = 1 << 40;
 /// Maximum size of an input or output file. Realistic sums of file sizes stay far below 2^64.
 pub const FILE_BYTES_MAX: u64 = OUTPUT_BYTES_MAX;
 /// The number of lost attempts (worker gone, link lost, ...) after which a task fails.
 pub const LOSSES_PER_TASK_MAX: u32 = 100;
 
-/// A task fails once the disks of this many children of one parent have proved too small for it.
+/// A task fails after this many of a parent's children had too little disk space for it.
 pub const DISKS_TRIED_MAX: usize = 8;
 
 /// How long a task that fits no child's disk waits for another child to connect.
@@ -93,48 +103,54 @@ pub const SANDBOX_FILES_MAX: u64 = 1 << 20;
 /// A task is killed if it has more processes than this, which exceeds the hardware threads of
 /// current hosts.
 pub const PROCESSES_MAX: u64 = 4_096;
-/// Bytes of one frame's payload: about 10 000 small tasks; bounds what a reader ever holds for a link.
+/// Maximum bytes in a frame's payload: about 10 000 small tasks. Bounds the read buffer of each
+/// link.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 /// Maximum bytes in a batch of tasks or in one report. Leaves space for the rest of the frame.
 pub const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - (64 << 10);
-/// Bytes of one task with its template and the outputs that it has received. It fits a record of a
-/// journal. Beyond [`BODY_BYTES_MAX`], a task has a frame to itself and needs wire version 10.
+/// Maximum encoded size of a task, including its template and the predecessors' outputs that it
+/// lists. Fits one journal record. A task larger than [`BODY_BYTES_MAX`] is sent in its own frame
+/// and needs wire version 10.
 pub const TASK_BYTES_MAX: usize = 15 << 20;
-/// Bytes of a frame that carries tasks.
+/// Maximum bytes in a frame that carries tasks.
 pub const TASK_FRAME_BYTES_MAX: usize = TASK_BYTES_MAX + FRAME_BYTES_MAX;
-/// Elements of any sequence in a frame.
+/// Maximum length of any list in a frame.
 pub const BATCH_MAX: usize = 4_096;
-/// Bytes waiting to be sent on one link before the link is closed as too slow.
+/// A link is closed as too slow if its send queue exceeds this size.
 pub const LINK_QUEUE_BYTES_MAX: usize = 64 << 20;
-/// Templates a child keeps per master.
+/// Maximum number of templates that a child keeps per master.
 pub const TEMPLATES_PER_MASTER_MAX: usize = 65_536;
-/// Kinds of worker shape in an offer; more are folded into the nearest smaller one.
+/// Maximum number of worker shapes in an offer. Further shapes are merged into the nearest smaller
+/// shape.
 pub const SHAPES_MAX: usize = 256;
-/// The default disk of a worker. It is not reserved.
+/// The disk space that a worker offers by default. The space is not actually reserved.
 pub const WORKER_DISK_BYTES: u64 = 100 << 30;
-/// Counted resources of a task, a worker or a project.
+/// Maximum number of counted resources, such as licences, per task, worker or project.
 pub const COUNTED_MAX: usize = 16;
-/// Different workers with counted resources in an offer.
+/// Maximum number of distinct kinds of worker with counted resources in an offer.
 pub const COUNTED_WORKERS_MAX: usize = 128;
-/// The latest jobs whose workers are described to pools.
+/// Maximum number of recent batch jobs whose workers are described to the pools.
 pub const WORKER_SAMPLES_MAX: usize = 32;
-/// Notes of pools in a frame.
+/// Maximum number of pool status notes in a frame.
 pub const POOL_NOTES_MAX: usize = 32;
-/// Maximum bytes in one note of a pool.
+/// Maximum bytes in one pool status note.
 pub const POOL_NOTE_BYTES_MAX: usize = 1 << 10;
 /// Maximum bytes in a task's required features, as reported to the pools that start workers for it.
 pub const FEATURES_BYTES_MAX: usize = 1 << 10;
-/// Bytes of the workers' features in an offer.
+/// Maximum total bytes of worker features in an offer.
 pub const OFFERED_FEATURES_BYTES_MAX: usize = 256 << 10;
-/// Workers of one shape in an offer; fifty times the children of one parent, for foremen of foremen.
+/// Maximum number of workers with one shape in an offer. Fifty times `CHILDREN_MAX`, to allow for
+/// nested foremen.
 pub const WORKERS_PER_SHAPE_MAX: u32 = 1_000_000;
-/// Children of one parent.
+/// Maximum number of children per parent.
 pub const CHILDREN_MAX: usize = 20_000;
-/// Inputs that a process handles in one turn of its loop, before it writes and sends.
+/// Maximum number of inputs that a process handles in one loop iteration before it writes and
+/// sends.
 pub const INPUTS_PER_TURN_MAX: usize = 256;
-/// The shortest round trip of a distant peer. Campuses span a millisecond or two.
+/// A peer counts as distant from this round-trip time on. Round trips within a campus take 1 to 2
+/// ms.
 pub const DISTANT_RTT_MIN: Span = Span::millis(5);
-/// Bytes of files that any connection may have in flight: 13 Gbit/s across a campus.
+/// The smallest flow-control window for file transfers: enough for 13 Gbit/s within a campus.
 pub const WINDOW_BYTES_MIN: u64 = 8 << 20;
 /// The largest flow-control window of a connection: enough for 10 Gbit/s over a round trip of 200
 /// ms.
@@ -142,7 +158,7 @@ pub const WINDOW_BYTES_MAX: u64 = 256 << 20;
 /// The total by which all windows of a process may exceed [`WINDOW_BYTES_MIN`]: enough for one
 /// connection with the largest window in both directions.
 pub const WINDOW_BUDGET_BYTES: u64 = 2 * WINDOW_BYTES_MAX;
-/// Digests asked for in one bulk request.
+/// Maximum number of digests in one bulk request.
 pub const DIGESTS_PER_REQUEST_MAX: usize = 1_024;
 /// Maximum number of ranges of chunk groups in one bulk request. A partly received file has few
 /// gaps.
@@ -159,37 +175,41 @@ pub const SITE_PEERS_MAX: usize = 3;
 
 // Leases.
 
-/// Work that a child may prefetch beyond what it can run at once: long enough to cover any round trip, short enough that
-/// another child never waits long for it.
+/// Maximum run time of the work that a child may prefetch. Long enough to cover any round trip, and
+/// short enough that other children never wait long for those tasks.
 pub const PREFETCH_MAX: Span = Span::secs(2);
-/// Prefetched tasks per slot, however short they are.
+/// Maximum number of prefetched tasks per slot, however short they are.
 pub const PREFETCH_PER_SLOT_MAX: u32 = 8_192;
 /// Maximum number of leases that one child holds.
 pub const LEASES_PER_CHILD_MAX: u32 = 65_536;
-/// Steps of a chain that a site holds beyond the one that runs (F8), however long they take.
+/// Maximum number of steps in a dependency chain that are leased ahead, regardless of their run
+/// time. They let a site continue without its master (guarantee F8).
 pub const DEPTH_AHEAD_MAX: usize = 32;
-/// Open predecessors of a task that is leased ahead.
+/// Maximum number of unfinished predecessors of a task that is leased ahead.
 pub const PREDECESSORS_AHEAD_MAX: usize = 64;
-/// Leases ahead for each slot of a site: a chain with three side branches at each step.
+/// Maximum number of tasks leased ahead per slot: enough for a chain with three side branches at
+/// each step.
 pub const LEASES_AHEAD_PER_SLOT_MAX: usize = 4 * DEPTH_AHEAD_MAX;
-/// Bytes of the descriptions of a site's leases ahead: a quarter of what may wait on its link.
+/// Maximum encoded size of the tasks leased ahead to one site: a quarter of the link's send queue.
 pub const LEASES_AHEAD_BYTES_MAX: usize = LINK_QUEUE_BYTES_MAX / 4;
-/// Tasks in the reserves of one master, at all sites together.
+/// Maximum number of tasks in one master's reserves, summed over all sites.
 pub const RESERVED_TASKS_MAX: usize = 100_000;
-/// Tasks in a reserve for each slot of its site, while their run time is unknown.
+/// The number of reserve tasks per slot while their run time is unknown.
 pub const RESERVED_PER_SLOT_UNMEASURED: u64 = 32;
-/// Bytes of the task descriptions in one reserve: a quarter of what may wait on the site's link.
+/// Maximum encoded size of one reserve: a quarter of the link's send queue.
 pub const RESERVE_BYTES_MAX: usize = LINK_QUEUE_BYTES_MAX / 4;
-/// Bytes of the description of one task in a reserve, with its template.
+/// Maximum encoded size of one reserve task, including its template.
 pub const RESERVED_TASK_BYTES_MAX: usize = BODY_BYTES_MAX / 2;
 /// The time from the last contact with a master until a site drops that master's reserve.
 pub const RESERVE_LIFETIME: Span = Span::secs(24 * 3_600);
-/// How often a site restarts a task that has lost its worker while the master is away.
+/// Maximum number of times that a site restarts a task that lost its worker while the master is
+/// unreachable.
 pub const SITE_RESTARTS_MAX: usize = 2;
-/// Placements of one call of the scheduler.
+/// Maximum number of tasks that the scheduler places in one call.
 pub const PLACEMENTS_PER_CALL_MAX: usize = 1_024;
-/// The time that a report waits for others while the sender has more work: at thousands of tasks a second this saves most
-/// frames, packets and commits, and a parent whose children have prefetched work does not need the report sooner.
+/// How long a sender that has more work delays a report to batch it with others. At thousands of
+/// tasks a second this saves most frames, packets and commits. The parent does not need the report
+/// sooner, because its children have prefetched work.
 pub const LINGER: Span = Span::millis(5);
 /// The number of reports within [`LINGER`] at which the delay grows to `LINGER_MAX`: 800 a second.
 pub const LINGER_BATCH_MIN: usize = 4;
@@ -199,38 +219,39 @@ pub const LINGER_MAX: Span = Span::millis(20);
 /// The longest time for which a site with waiting leases holds a result, so that several share a
 /// frame and the master's sync.
 pub const SITE_LINGER_MAX: Span = Span::millis(250);
-/// The time after which a master deletes a file that nothing refers to: the next submit often has
-/// the same inputs.
+/// How long a master keeps an unreferenced file, because the next submit often has the same inputs.
 pub const UNNEEDED_GRACE: Span = Span::secs(60);
 /// How long a master keeps an uploaded file whose submit has not arrived. The user may still be
 /// uploading other files.
 pub const ANNOUNCED_GRACE: Span = Span::secs(24 * 3_600);
-/// The unit in which caches count the size of a file: a block of the usual file systems.
+/// The unit in which caches count file sizes: a typical filesystem block.
 pub const DISK_BLOCK_BYTES: u64 = 4_096;
 /// The largest contents that a store keeps in a segment instead of a separate file.
 pub const SMALL_FILE_BYTES_MAX: u64 = 64 << 10;
-/// The unused files that a cache keeps, which bounds the memory of its index.
+/// Maximum number of unused files in a cache. Bounds the memory of its index.
 pub const CACHE_FILES_MAX: usize = 200_000;
-/// The unused files above [`SMALL_FILE_BYTES_MAX`] that a cache keeps. Each needs an inode.
+/// Maximum number of unused files above [`SMALL_FILE_BYTES_MAX`] in a cache, because each needs an
+/// inode.
 pub const CACHE_LARGE_FILES_MAX: usize = 10_000;
-/// The time that an output stays at its site after the last reference to it: a working day in which a user looks at results before
-/// submitting the next tasks, and the night after it.
+/// How long a site keeps an unreferenced output. Gives the user a day and a night to inspect
+/// results before submitting the next tasks.
 pub const SITE_OUTPUT_GRACE: Span = Span::secs(24 * 3_600);
 /// The delay before a disconnected worker's tasks are leased again, in case it is only changing
 /// networks. A silent connection times out after 12 to 14 s, so the total is 18 to 20 s after the
 /// last contact.
 pub const WORKER_GRACE: Span = Span::secs(6);
-/// The delay before a disconnected foreman's tasks are leased again (F5). Its workers keep running
-/// meanwhile. With the connection timeout, the total is a minute after the last contact.
+/// The delay before a disconnected foreman's tasks are leased again (guarantee F5). Its workers
+/// keep running meanwhile. With the connection timeout, the total is a minute after the last
+/// contact.
 pub const FOREMAN_GRACE: Span = Span::secs(46);
 /// The longest default wait for a disconnected foreman. Applies to tasks that have run at its site
 /// for at least this long.
 pub const FOREMAN_GRACE_MAX: Span = Span::secs(3_600);
-/// How long a restarted foreman waits for its workers to reconnect before it declares its inventory
-/// complete (F4).
+/// How long a restarted foreman waits for its workers to reconnect (guarantee F4) before it
+/// declares its list of held tasks complete.
 pub const SETTLE: Span = Span::secs(10);
-/// The longest that a task without checkpoints may take to exit when its worker has to leave: the
-/// worker itself has ten seconds.
+/// How long a task without checkpoints may take to exit when its worker shuts down. The worker
+/// itself must exit within ten seconds.
 pub const LEAVING_GRACE_MAX: Span = Span::secs(6);
 /// Maximum number of concurrent runs on one worker, regardless of their resource requests.
 pub const RUNS_MAX: usize = 1_024;
@@ -244,11 +265,12 @@ pub const DRAINS_MAX: usize = 1_024;
 
 /// Maximum number of unacknowledged outcomes in flight to one watcher.
 pub const OUTCOMES_OUT_MAX: usize = 8_192;
-/// Ranges of tasks in one watch or cancellation.
+/// Maximum number of task ranges in one watch or cancellation.
 pub const RANGES_MAX: usize = 4_096;
-/// Submitting sessions a master remembers, to answer a repeated submit.
+/// Maximum number of client sessions that a master remembers to deduplicate submits.
 pub const SESSIONS_MAX: usize = 4_096;
-/// The memory of the failed tasks that a master keeps with their inputs, so that they can run again.
+/// Memory limit for the failed tasks that a master keeps, with their inputs, so that they can be
+/// retried.
 pub const FAILED_BYTES_MAX: u64 = 1 << 30;
 /// The number of failed tasks that a master keeps even beyond `FAILED_BYTES_MAX`. Journals of
 /// earlier releases rely on this minimum.
@@ -267,56 +289,58 @@ pub const OUTPUT_CACHE_FILES_MAX: usize = 65_536;
 pub const OUTPUT_CACHE_AGE_MAX: Span = FAILED_TASK_AGE_MAX;
 /// Maximum number of tasks for which a master remembers that recomputing changed their outputs.
 pub const RECOMPUTED_TASKS_MAX: usize = 65_536;
-/// Ranges of failed or cancelled tasks that a master remembers. It forgets how the tasks before
-/// the oldest range have ended, and none of them counts as succeeded.
+/// Maximum number of ranges of failed or cancelled tasks that a master remembers. Tasks before the
+/// oldest range have an unknown outcome, and do not count as succeeded.
 pub const UNSUCCESSFUL_RANGES_MAX: usize = 1_000_000;
-/// Tasks without an outcome at one master, unless it is given another limit.
+/// Default limit on unfinished tasks at one master.
 pub const OPEN_TASKS_MAX: u64 = 20_000_000;
 /// The memory limit for open tasks if the memory of the master's host is unknown.
 pub const OPEN_BYTES_MAX: u64 = 8 << 30;
-/// The memory that a master takes for an open task, beside the task's description.
+/// A master's memory overhead per unfinished task, excluding the task's description.
 pub const OPEN_TASK_OVERHEAD_BYTES: u64 = 128;
-/// The greatest task number. It fits the `int` of Work Queue.
+/// The largest task number. It must fit the `int` that the Work Queue API uses.
 pub const TASK_NUMBER_MAX: u64 = i32::MAX as u64;
 /// Maximum number of ranges of task numbers for which a master remembers the issuing incarnation.
 pub const ISSUED_RANGES_MAX: usize = 4_096;
 /// The amount by which a takeover raises the epoch. The replaced master will not restart often
 /// enough to catch up.
 pub const TAKE_OVER_EPOCHS: u32 = 1_000;
-/// Events of tasks that a master remembers for `explain`.
+/// Maximum number of task events that a master remembers for `muster explain`.
 pub const HISTORY_MAX: usize = 65_536;
-/// Requests that a master or foreman has sent to all foremen below it and not answered.
+/// Maximum number of pending fan-out requests, which a parent sends to all foremen below it.
 pub const FAN_OUT_REQUESTS_MAX: usize = 64;
 /// Maximum number of rows collected for one fan-out request.
 pub const FAN_OUT_ROWS_MAX: usize = 4096;
-/// Requests that a master or foreman has forwarded to one child each and not answered.
+/// Maximum number of pending requests that a parent has forwarded to a single child.
 pub const FORWARDED_REQUESTS_MAX: usize = 1_024;
-/// Bytes of a task's output in one reply: little enough to delay no other frame.
+/// Maximum bytes of task output in one reply. Small enough not to delay other frames.
 pub const OUTPUT_CHUNK_BYTES_MAX: usize = 64 << 10;
-/// People in one status.
+/// Maximum number of people in a status reply.
 pub const PEOPLE_LISTED_MAX: usize = 200;
-/// Pools in one status or summary.
+/// Maximum number of pools in a status reply or summary.
 pub const POOLS_MAX: usize = 256;
-/// Sites in the activity of a foreman, and in a status.
+/// Maximum number of sites in a foreman's activity report or a status reply.
 pub const SITES_LISTED_MAX: usize = 256;
-/// Paused pools that the activity of a site names.
+/// Maximum number of paused pools in a site's activity report.
 pub const PAUSED_POOLS_MAX: usize = 8;
-/// Tasks in the activity of a worker: all that may run, and as many that are staged.
+/// Maximum number of tasks in a worker's activity report: `RUNS_MAX` running, and as many staged.
 pub const ACTIVE_TASKS_MAX: usize = 2 * RUNS_MAX;
-/// The time from a change at a worker or site until its parent is told. Changes within it share a frame.
+/// How long a worker or site batches changes before it reports them to its parent.
 pub const ACTIVITY_DELAY: Span = Span::millis(200);
-/// Bytes after which a page of workers ends: few enough to cross a wide-area link within [`FAN_OUT_TIMEOUT`].
+/// The size at which a page of workers ends. Small enough to cross a wide-area link within
+/// [`FAN_OUT_TIMEOUT`].
 pub const WORKER_PAGE_BYTES_MAX: usize = 128 << 10;
-/// Files of a cache that a status lists one by one.
+/// Maximum number of cached files that a status reply lists individually.
 pub const BUSIEST_MAX: usize = 8;
 /// Maximum number of a foreman's notes that are forwarded to its parents. Notes report what keeps
 /// it from working, and are not a log.
 pub const NOTES_PER_SITE_MAX: usize = 8;
 /// Maximum number of foremen's notes in one status: 64 KiB at [`EXPLAINED_BYTES_MAX`] each.
 pub const NOTES_MAX: usize = 64;
-/// The time that the foremen below may take to reply to a request that is sent to all; a user waits for it.
+/// How long a parent waits for foremen to answer a fan-out request. Short, because a user is
+/// waiting.
 pub const FAN_OUT_TIMEOUT: Span = Span::millis(500);
-/// Sentences of one answer to `explain`.
+/// Maximum number of sentences in one answer to `muster explain`.
 pub const EXPLAINED_MAX: usize = 512;
 /// Maximum bytes in one sentence of an explanation, so that the whole answer fits a frame.
 pub const EXPLAINED_BYTES_MAX: usize = 1 << 10;
@@ -328,20 +352,21 @@ pub const KINDS_BYTES_MAX: usize = 128 << 10;
 
 // The catalog.
 
-/// Addresses of one process.
+/// Maximum number of addresses per process.
 pub const ADDRESSES_MAX: usize = 8;
-/// Bytes of one address; a host's name and a port.
+/// Maximum bytes in an address: a host name and a port.
 pub const ADDRESS_BYTES_MAX: usize = HOST_BYTES_MAX + 6;
 /// Maximum bytes in the name of a setting or a revoked identity: three names with separators.
 pub const REGISTERED_NAME_BYTES_MAX: usize = 3 * (NAME_BYTES_MAX + 1);
-/// Bytes of one setting.
+/// Maximum bytes in a setting's value.
 pub const SETTING_BYTES_MAX: usize = 16 << 10;
 /// The shortest lease. It spans several elections, so that no registration expires because of a
 /// leader change.
 pub const LEASE_MIN: Span = Span::secs(10);
 /// The longest lease; ten years, for invitations and the like.
 pub const LEASE_MAX: Span = Span::secs(10 * 365 * 86_400);
-/// Items of one kind: five times the projects that a list must show in 50 ms.
+/// Maximum number of items per kind: five times the number of projects that the catalog must list
+/// within 50 ms.
 pub const ITEMS_PER_KIND_MAX: usize = 50_000;
 /// Maximum number of primary records. At the limit, the catalog evicts the oldest record of a
 /// stopped master.
@@ -349,19 +374,20 @@ pub const PRIMARIES_MAX: usize = 4_096;
 /// Maximum bytes of records that a primary buffers for its standby. A standby that lags further
 /// resynchronises from the start.
 pub const MIRROR_BACKLOG_BYTES_MAX: usize = 256 << 20;
-/// Hosts that the owner of a project allows as its standby.
+/// Maximum number of hosts that may act as a project's standby.
 pub const STANDBY_HOSTS_MAX: usize = 64;
 /// Maximum bytes in all items, so that a snapshot with its sessions and adjacent entries fits one
 /// 16 MiB journal record.
 pub const DIRECTORY_BYTES_MAX: u64 = 11 << 20;
-/// Clients whose last command is remembered, so that a repeated one is applied once; the least recent is forgotten.
+/// Maximum number of sessions whose last command is remembered for deduplication. The least
+/// recently used session is evicted.
 pub const CATALOG_SESSIONS_MAX: usize = 4_096;
 /// Maximum number of catalog sessions of one client, and therefore of its concurrent commands.
 pub const SESSIONS_PER_CLIENT_MAX: usize = 256;
 /// The number of changes kept for watchers: two seconds' worth at the catalog's target rate of
 /// registrations.
 pub const CHANGES_KEPT_MAX: usize = 4_096;
-/// Items of one page of a list, or changes of one answer to a watch.
+/// Maximum number of items in a list page, or changes in a watch response.
 pub const PAGE_ITEMS_MAX: usize = 1_024;
 /// The size at which a page ends. The page still fits a frame with the item that crossed this
 /// limit.
@@ -372,15 +398,15 @@ pub const PENDING_REQUESTS_MAX: usize = 16_384;
 pub const ASK_WAIT_MAX: Span = Span::secs(60);
 /// Maximum number of voters and learners: five replicas, five replacements and one spare.
 pub const MEMBERS_MAX: usize = 11;
-/// Entries between two comparisons of the replicas' states (C7).
+/// The number of log entries between checks that all replicas have the same state (guarantee C7).
 pub const CHECK_ENTRIES: u64 = 1_000;
-/// Bytes of one message's entries beyond its first.
+/// Maximum bytes of entries in one append message, not counting the first entry.
 pub const APPEND_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of append messages in flight to one replica.
 pub const APPENDS_OUT_MAX: usize = 32;
 /// Maximum bytes of uncommitted proposals at a leader. Equals what may be in flight to one replica.
 pub const UNCOMMITTED_BYTES_MAX: usize = APPENDS_OUT_MAX * APPEND_BYTES_MAX;
-/// Bytes of one piece of a snapshot.
+/// The size of a snapshot chunk.
 pub const SNAPSHOT_PART_BYTES: usize = 256 << 10;
 /// Maximum size of a snapshot: the items, twice the maximum number of sessions with long replies,
 /// and a margin.
@@ -395,43 +421,46 @@ const _: () = assert!(
     "one task or report always fits a frame"
 );
 
-/// Bytes that a client may keep with a submit at the master, such as its command line.
+/// Maximum bytes of client data, such as the command line, that a master stores with a submit.
 pub const SUBMIT_NOTE_BYTES_MAX: usize = 128 << 10;
 /// Memory for the submits that a master remembers, not counting submits whose tasks it still holds.
 /// It holds at least 20 000 submits of ordinary command lines.
 pub const SUBMITS_BYTES_MAX: usize = 32 << 20;
 
-/// Hosts and sites that a task excludes.
+/// Maximum number of hosts and sites that a task can exclude.
 pub const EXCLUDED_MAX: usize = 256;
 /// Maximum total bytes in the names that a task excludes, so that the demand of all shapes fits
 /// into a frame.
 pub const EXCLUDED_BYTES_MAX: usize = 2 << 10;
-/// Times that a task is moved from a host that may be at fault (S2).
+/// Maximum number of times that a task is moved off a possibly faulty host, so that the host's
+/// fault does not fail the task (guarantee S2).
 pub const MOVES_MAX: u8 = 2;
 /// A failure within this run time may be the host's fault. A program that has run longer evidently
 /// works on that host.
 pub const AT_ONCE_MAX: Span = Span::secs(10);
-/// Tasks that a site reports as waiting, and that a parent recalls at once.
+/// Maximum number of tasks that a site reports as waiting, or that a parent recalls at once.
 pub const RECALLED_MAX: usize = 1_000;
-/// The free shapes in one report of a foreman. It reports the largest shapes.
+/// Maximum number of free shapes in a foreman's report. The largest shapes are reported.
 pub const FREE_SHAPES_MAX: usize = 64;
-/// The people whose usage at other sites is sent to a foreman.
+/// Maximum number of people whose usage at other sites is sent to a foreman.
 pub const SHARING_PEOPLE_MAX: usize = 256;
-/// The longest time that a task waits although a suitable slot is free, per level of foremen (S1).
-/// Most tasks move within two seconds.
+/// The longest time that a task waits while a suitable slot is free, per level of foremen
+/// (guarantee S1). Most tasks move within two seconds.
 pub const IDLE_FIT_MAX: Span = Span::secs(60);
 
 /// The time after which a disk that has not answered a call counts as stalled.
 pub const DISK_SILENCE_MAX: Span = Span::secs(5);
 
-/// Stalled disks that a worker reports, and stalled workers that a status names.
+/// Maximum number of stalled disks that a worker reports, and of stalled workers in a status reply.
 pub const STALLED_DISKS_MAX: usize = 4;
 
-/// Successful in-place tasks that a master remembers as possibly corrupt. The event log has all.
+/// Maximum number of successful in-place tasks that a master remembers as possibly corrupted by
+/// overlapping attempts. The event log lists all of them.
 pub const OVERLAPPED_TASKS_MAX: usize = 1_024;
 
-/// The rows of a ledger beyond which it takes no new rows from foremen. Each person adds one row for
-/// each site and hour in which their attempts end.
+/// A usage ledger with this many rows accepts no new rows from foremen. Each person adds one row
+/// for each site and hour in which their attempts end.
 pub const USAGE_ROWS_MAX: usize = 4_000_000;
-/// The shortest attempt that a worker describes again after a reconnect, for its parent's ledger.
+/// After a reconnect, a worker reports the usage of an attempt again only if it ran at least this
+/// long.
 pub const METERED_RUN_MIN: Span = Span::millis(100);

@@ -1,8 +1,8 @@
-//! The JSON lines of the logs that masters and foremen write. Writers and readers share these
-//! types.
+//! The line formats of the JSON logs that masters and foremen write. Writers and readers share
+//! these types.
 //!
-//! When a task ends, its master logs an [`event`] with its [`task_record`], and its foreman a
-//! [`site_task`]. Logs drop old lines, so no outcome depends on them.
+//! When a task ends, its master logs an [`event`] that contains a [`task_record`], and its foreman
+//! logs a [`site_task`]. Logs drop old lines, so task outcomes must never depend on them.
 
 pub mod core_times;
 pub mod event;

@@ -1,5 +1,5 @@
-//! The interface of every state machine: one value with one method that takes an input and returns
-//! outputs.
+//! The interface between a role's IO-free state machine and its driver, which feeds it inputs and
+//! performs its outputs.
 
 use crate::digest::Digest;
 use crate::ids::{LinkId, Lsn};
@@ -16,15 +16,17 @@ pub trait Machine {
     type Input;
     type Output;
 
-    /// Handles `input` at `now` and appends the outputs, in the order in which they must begin.
+    /// Handles `input` and appends the resulting outputs, in the order in which the driver must
+    /// start them.
     ///
     /// `now` never runs backwards. Work per call is bounded by `limits`.
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>);
 
-    /// Returns the time at which `Input::Tick` is next wanted, and the purpose.
+    /// Returns when the state machine next needs an `Input::Tick`, and why.
     fn deadline(&self) -> Option<Deadline>;
 
-    /// Checks the invariants. Costs O(state): tests and the simulator call it.
+    /// Checks the invariants. Takes time linear in the state, and is meant for tests and the
+    /// simulator.
     ///
     /// # Panics
     /// Panics if an invariant is broken.
@@ -34,7 +36,6 @@ pub trait Machine {
 /// The time at which a state machine wants its next tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deadline {
-    /// The earliest time.
     pub at: Time,
     /// The purpose, for logs.
     pub why: &'static str,
@@ -50,7 +51,7 @@ pub enum Gate {
     Durable(Lsn),
 }
 
-/// An input of a state machine; `L` has the inputs of its role.
+/// An input to a state machine. `L` is the type of the role-specific inputs.
 #[derive(Debug)]
 pub enum Input<L> {
     /// The state machine's deadline has passed, or may have. A driver sends one tick at the end of
@@ -64,11 +65,12 @@ pub enum Input<L> {
         peer: Peer,
         relation: Relation,
     },
-    /// A control connection is closed. This is the last input with its number.
+    /// A control connection has closed. No further input refers to this link.
     LinkDown {
         link: LinkId,
     },
-    /// A frame was received. It is decoded, within its limits and allowed to the role of its sender, but otherwise untrusted.
+    /// A frame was received. The driver has checked its limits and that the sender's role may send
+    /// it. Its contents are otherwise untrusted.
     Frame {
         link: LinkId,
         frame: Frame,
@@ -80,24 +82,25 @@ pub enum Input<L> {
         /// Whether the contents are now in the store and verified.
         end: FetchResult,
     },
-    /// Large contents that were requested have begun to arrive. Children that request them here receive them while they arrive.
+    /// A large requested file has started to arrive. It can be streamed to children before it is
+    /// complete.
     Arriving {
         digest: Digest,
     },
-    /// A user has asked whether these contents are in the store, and sends them if they are not.
+    /// A client has asked whether the store has this file, and will upload it if not.
     Announced {
         digest: Digest,
-        /// The number of the user's bulk connection.
+        /// Identifies the client's file transfer connection.
         sender: u64,
     },
-    /// Requested contents are not in the store, although the state machine may list them.
+    /// A requested file is missing from the store, although the state machine may still list it.
     Missed {
         digest: Digest,
     },
     Store(StoreEvent),
     /// The process shuts down: accept nothing new, and return leases that can be returned.
     Drain,
-    /// An input of this role.
+    /// A role-specific input.
     Local(L),
 }
 
@@ -110,7 +113,7 @@ pub enum StoreEvent {
     Stalls(crate::space::DiskStalls),
     /// An operator asks that all files which are not needed be deleted.
     CleanRequested,
-    /// The bulk connection of a user has ended.
+    /// A client's file transfer connection has closed.
     SenderGone {
         /// The connection's number, as in [`Input::Announced`].
         sender: u64,
@@ -152,7 +155,8 @@ pub enum FetchResult {
     Absent,
     /// The transfer failed; another attempt may succeed.
     Failed,
-    /// The disk of this process is full or fails. The fetch can be repeated; a driver reports this once a second at most.
+    /// The local disk is full or failing. The fetch can be retried. A driver reports this at most
+    /// once a second.
     DiskFull,
 }
 
@@ -179,7 +183,8 @@ impl Urgency {
     }
 }
 
-/// An output of a state machine; `E` is its journal's record, `C` has the outputs of its role.
+/// An action for the driver to perform. `E` is the journal's record type, and `C` is the type of
+/// the role-specific outputs.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "most outputs are frames")]
 pub enum Output<E, C> {
@@ -204,7 +209,7 @@ pub enum Output<E, C> {
         digest: Digest,
         urgency: Urgency,
     },
-    /// Delete contents from the store: nothing refers to them.
+    /// Delete an unreferenced file from the store.
     Forget {
         digest: Digest,
         /// Delays the deletion until a crash can no longer restore a reference to the file.
@@ -216,7 +221,7 @@ pub enum Output<E, C> {
         link: LinkId,
         code: CloseCode,
     },
-    /// An output of this role.
+    /// A role-specific output.
     Local(C),
 }
 
@@ -242,10 +247,10 @@ pub trait Record: Sized {
 pub trait RecordedState: Default + 'static {
     type Record: Record;
 
-    /// Adds a record. The same records give the same state.
+    /// Applies a record. Must be deterministic.
     fn apply(&mut self, record: &Self::Record);
 
-    /// Returns records that give the same state and are as few and as short as possible.
+    /// Returns a minimal list of records that rebuilds this state.
     fn to_records(&self) -> Vec<Self::Record>;
 
     /// Passes the records of `to_records` to `visit`. A large state overrides this method to build
@@ -266,7 +271,7 @@ pub trait RecordedState: Default + 'static {
     }
 }
 
-/// Why bytes are not a record of a state machine's journal.
+/// An error from decoding a journal record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRecord {
     /// A newer release wrote the record.

@@ -1,4 +1,6 @@
-//! The task numbers that a master has issued, and the incarnation that issued each (M11).
+//! Tracks which task numbers a master has issued, and in which incarnation (run of the master
+//! process). This ensures that no task id gets a second meaning after a restart or a restore
+//! (guarantee M11).
 //!
 //! Copies of a master's state share their history up to the time of the copy, but never share a
 //! later incarnation. Two masters that agree about one [`TaskIdentity`] therefore agree about all
@@ -10,7 +12,7 @@ use crate::ids::{Epoch, Incarnation, MasterId, TaskId};
 use crate::limits::ISSUED_RANGES_MAX;
 use crate::task_set::TaskRange;
 
-/// The task numbers of a master. A part of the wire and journal formats.
+/// The task numbers that a master has used. Part of the wire and journal formats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Numbering {
     pub master: MasterId,
@@ -32,7 +34,7 @@ pub struct IssuedRange {
     pub epoch: Epoch,
 }
 
-/// Identifies a task across restores, and across projects of one name.
+/// Identifies a task unambiguously, even after a restore or when a project name is reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskIdentity {
     pub task: TaskId,
@@ -41,7 +43,7 @@ pub struct TaskIdentity {
 }
 
 impl From<MasterId> for Incarnation {
-    /// The master's id stands for all starts whose incarnation is not recorded.
+    /// Uses the master's id as a placeholder where no incarnation was recorded.
     fn from(master: MasterId) -> Incarnation {
         Incarnation(master.0)
     }
@@ -84,7 +86,8 @@ impl Numbering {
         self.range_of(task).is_some()
     }
 
-    /// Whether a restore has skipped a number. Another copy of the state may have issued it.
+    /// Returns whether a number was skipped after a restore, because another copy of the state may
+    /// have issued it.
     pub fn is_skipped(&self, task: TaskId) -> bool {
         (TaskId(1)..=self.last_used).contains(&task) && !self.is_issued(task)
     }
@@ -108,8 +111,8 @@ impl Numbering {
 
     /// Returns the issued parts of a range, in order.
     pub fn issued_in(&self, (first, last): TaskRange) -> impl Iterator<Item = IssuedRange> {
-        let before = self.issued.partition_point(|range| range.last < first);
-        let parts = self.issued[before..].iter().map(move |range| IssuedRange {
+        let start_index = self.issued.partition_point(|range| range.last < first);
+        let parts = self.issued[start_index..].iter().map(move |range| IssuedRange {
             first: range.first.max(first),
             last: range.last.min(last),
             ..*range
@@ -140,29 +143,29 @@ impl Numbering {
         }
     }
 
-    /// Whether the ranges are in order, and within their limit.
+    /// Returns whether the ranges are sorted, disjoint and within the limits.
     pub(crate) fn is_valid(&self) -> bool {
         let is_used =
             |range: &IssuedRange| range.first <= range.last && range.last <= self.last_used;
         self.issued.len() <= ISSUED_RANGES_MAX
             && self.issued.iter().all(is_used)
-            && self.issued.is_sorted_by(|one, next| one.last < next.first)
+            && self.issued.is_sorted_by(|previous, next| previous.last < next.first)
     }
 
     /// Returns the last range that begins at `task` or before.
     fn range_from(&self, task: TaskId) -> Option<&IssuedRange> {
-        let begun = self.issued.partition_point(|range| range.first <= task);
-        self.issued[..begun].last()
+        let end_index = self.issued.partition_point(|range| range.first <= task);
+        self.issued[..end_index].last()
     }
 
     /// Merges the oldest two adjacent ranges, and forgets their incarnations. An adjacent pair
     /// always exists, because restores would exhaust the task numbers before leaving a gap after
     /// every range.
     fn merge_oldest(&mut self) {
-        let touch = |pair: &[IssuedRange]| pair[0].last.0 + 1 == pair[1].first.0;
-        if let Some(at) = self.issued.windows(2).position(touch) {
-            self.issued[at].last = self.issued.remove(at + 1).last;
-            self.issued[at].incarnation = self.master.into();
+        let are_adjacent = |pair: &[IssuedRange]| pair[0].last.0 + 1 == pair[1].first.0;
+        if let Some(index) = self.issued.windows(2).position(are_adjacent) {
+            self.issued[index].last = self.issued.remove(index + 1).last;
+            self.issued[index].incarnation = self.master.into();
         }
     }
 }
@@ -186,11 +189,11 @@ mod tests {
             numbering.incarnation = Incarnation(start);
             numbering.issue_up_to(TaskId(start), Epoch(1));
         }
-        let has = |number| {
+        let knows_identity = |number| {
             let (task, incarnation) = (TaskId(number), Incarnation(number));
             numbering.contains(TaskIdentity { task, incarnation })
         };
-        assert!(numbering.is_valid() && has(*starts.end()) && !has(101));
+        assert!(numbering.is_valid() && knows_identity(*starts.end()) && !knows_identity(101));
         assert!(starts.map(TaskId).all(|task| numbering.is_issued(task)));
         assert!(numbering.is_skipped(TaskId(4)) && numbering.is_skipped(TaskId(100)));
         assert_eq!(numbering.last_up_to(TaskId(100)), Some(TaskId(3)));

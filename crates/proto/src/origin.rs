@@ -1,4 +1,5 @@
-//! The original location of a file, for receivers that can read it there instead of downloading it.
+//! The URL that a file came from. Receivers can fetch the file from there instead of from their
+//! parent.
 
 use std::fmt;
 
@@ -19,17 +20,16 @@ impl SourceUrl {
     /// Validates `url`. Returns `None` if it must not be sent to peers.
     pub fn new(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
-        let is_web = ["http", "https"]
+        let is_http = ["http", "https"]
             .iter()
-            .any(|web| scheme.eq_ignore_ascii_case(web));
+            .any(|allowed_scheme| scheme.eq_ignore_ascii_case(allowed_scheme));
         let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
-        // URL parsers disagree on the meaning of a backslash.
+        // Reject backslashes, because URL parsers disagree on their meaning.
         let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'\\';
         let is_plain = url.len() <= URL_BYTES_MAX && url.bytes().all(is_plain);
-        (is_web && is_plain && !host.is_empty() && !host.contains('@')).then(|| Self(url.into()))
+        (is_http && is_plain && !host.is_empty() && !host.contains('@')).then(|| Self(url.into()))
     }
 
-    /// The URL as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

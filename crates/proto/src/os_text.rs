@@ -1,4 +1,4 @@
-//! File names, arguments and environment values as text.
+//! Losslessly encodes file names, arguments and environment values as UTF-8.
 //!
 //! Linux allows any byte except NUL in them, but frames, journals and JSON need valid text. A byte
 //! `b` that cannot be stored directly is encoded as the private-use character U+EF00 + `b`. If a
@@ -44,9 +44,10 @@ pub fn has_escapes(text: &str) -> bool {
         && text.contains(|character| ESCAPES.contains(&character) || character == SLOT_MARK)
 }
 
-/// Returns the bytes of a text that [`encode`] made.
+/// Reverses [`encode`].
 pub fn decode(text: &str) -> Cow<'_, [u8]> {
-    // Every escape begins with this byte.
+    // Fast path: in UTF-8 every escape character begins with 0xEE, so text without that byte needs
+    // no decoding.
     if !text.as_bytes().contains(&0xee) {
         return Cow::Borrowed(text.as_bytes());
     }

@@ -1,5 +1,8 @@
-//! Results and outcomes. An attempt either produces a result or is lost, and a task has exactly one
-//! outcome.
+//! Results and outcomes. An attempt, which is one execution of a task, either produces a result or
+//! is lost. A task has exactly one final outcome.
+//!
+//! A task is leased ahead if a site receives it before its predecessors have finished. An in-place
+//! task runs in the user's own directory instead of a sandbox.
 
 mod files;
 mod lower_limit;
@@ -25,7 +28,7 @@ use crate::task::{
 };
 use crate::time::Span;
 
-/// The report of the end of an attempt, sent from child to parent.
+/// Tells a parent how an attempt ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptReport {
     /// The task's number at the master that the frame names.
@@ -147,13 +150,14 @@ impl RunResult {
         }
     }
 
-    /// Returns the snapshot that the attempt has made.
+    /// Returns the checkpoint that the attempt saved, if any.
     #[inline]
     pub fn checkpoint(&self) -> Option<&Checkpoint> {
         self.interruption.as_ref()?.checkpoint.as_ref()
     }
 
-    /// Whether this is the report of an overlap, which must reach the master even if its attempt is cancelled.
+    /// Returns whether the result reports that two attempts may have run in the user's directory at
+    /// once. This must reach the master even if the attempt is cancelled.
     pub fn has_overlapped(&self) -> bool {
         self.result == Err(Failure::Overlapped)
     }
@@ -216,7 +220,7 @@ impl RunResult {
                 | Failure::OutputGone(_, name),
             ) => name.as_str().len(),
             Err(Failure::NoInterpreter(name)) => name.len(),
-            Err(Failure::NotStored(place, _)) => place.site.len() + place.path.as_str().len(),
+            Err(Failure::NotStored(destination, _)) => destination.site.len() + destination.path.as_str().len(),
             Ok(()) | Err(_) => 0,
         };
         self.worker.len()
@@ -230,7 +234,8 @@ impl RunResult {
             + 320
     }
 
-    /// Every file of the result that is in a store: outputs, long streams and the checkpoint.
+    /// Returns all stored files that the result refers to: outputs, long streams and the
+    /// checkpoint.
     #[inline]
     pub fn files(&self) -> impl Iterator<Item = FileRef> + use<> {
         self.files_at(|_| true)
@@ -245,17 +250,17 @@ impl RunResult {
 
     /// Returns the outputs that stay in the site's cache and were not written to site storage.
     pub fn staying(&self) -> impl Iterator<Item = FileRef> {
-        let staying = self
+        let site_outputs = self
             .outputs
             .iter()
             .filter(|output| output.location.is_at_site());
-        let staying = staying.filter(|file| {
+        let site_outputs = site_outputs.filter(|file| {
             !self
                 .stored_at
                 .iter()
                 .any(|destination| destination.covers(file))
         });
-        staying.map(|output| output.file)
+        site_outputs.map(|output| output.file)
     }
 
     #[inline]
@@ -275,11 +280,11 @@ impl RunResult {
                 bytes: *bytes,
             }));
         }
-        let saved = self
+        let checkpoint_files = self
             .checkpoint()
             .into_iter()
             .flat_map(Checkpoint::all_files);
-        files.extend(saved.map(|input| input.file));
+        files.extend(checkpoint_files.map(|input| input.file));
         files.into_iter()
     }
 }
@@ -299,7 +304,7 @@ pub struct ResourceUsage {
     pub written_bytes: u64,
     /// The peak disk use, excluding inputs; 0 if not measured.
     pub disk_bytes: u64,
-    /// The level of the worker's CPU, from 1 to 4 on x86-64; 0 if it has none or is not known.
+    /// The worker's x86-64 microarchitecture level, from 1 to 4. 0 if unknown or not applicable.
     pub processor_level: u8,
     /// The attempt's cores in thousandths, if an update changed the task's cores while it ran; otherwise 0.
     pub cores_milli: u32,
@@ -462,7 +467,8 @@ impl Loss {
         (Loss::Returned, "evicted"),
     ];
 
-    /// Whether the task may have caused this loss. A task is given up after too many such losses.
+    /// Returns whether this loss counts towards the task's loss limit, because the task may have
+    /// caused it.
     ///
     /// Straggler aborts are not charged: a straggler gets more time with each abort, so the aborts
     /// eventually stop.
@@ -482,12 +488,12 @@ impl Loss {
         }
     }
 
-    /// Returns the numbers of losses by name.
+    /// Sums loss counts by display name.
     pub fn count_by_name(losses: &BTreeMap<Loss, u64>) -> Vec<(String, u64)> {
         let mut counts: Vec<(String, u64)> = Vec::new();
         for (loss, count) in losses {
             match counts.iter_mut().find(|(name, _)| name == loss.as_str()) {
-                Some((_, known)) => *known += count,
+                Some((_, total)) => *total += count,
                 None => counts.push((loss.as_str().to_owned(), *count)),
             }
         }
@@ -500,7 +506,7 @@ impl Loss {
     }
 }
 
-/// The name, in status and reports, of attempts whose task has moved to another host.
+/// The label in status output and reports for attempts whose task was moved to another host.
 pub const MOVED: &str = "moved";
 
 impl fmt::Display for Loss {
@@ -520,11 +526,12 @@ pub struct Outcome {
     pub site: Arc<str>,
     /// The directory for the outputs, if the submit named one.
     pub output_dir: Option<Arc<OutputDir>>,
-    /// An input of which other tasks have read a different version.
+    /// Set if an input was recomputed, and other tasks have read a different version of it.
     pub mixed_input: Option<Box<MixedInput>>,
 }
 
-/// Outputs that were lost and recomputed with different contents after a task had read them (M10).
+/// Reports that a lost output was recomputed with different contents after a task had read it
+/// (guarantee M10).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MixedInput {
     /// The task that produced the outputs.

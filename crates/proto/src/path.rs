@@ -39,9 +39,9 @@ pub enum InvalidPath {
     Control,
 }
 
-/// The component that stands for `..`.
+/// The escaped form of `..`.
 pub const PARENT: &str = "\u{ef2e}\u{ef2e}";
-/// The path that stands for `.`, the directory itself.
+/// The escaped form of `.`, the directory itself.
 pub const HERE: &str = "\u{ef2e}";
 
 impl RelPath {
@@ -110,15 +110,14 @@ impl RelPath {
         }
     }
 
-    /// The path as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Returns the part of this path after `top`, which is empty or begins with a slash. Returns
-    /// `None` if the path is not at or below `top`.
-    pub fn below(&self, top: &RelPath) -> Option<&str> {
-        let rest = self.0.strip_prefix(top.as_str())?;
+    /// Returns the part of this path after `ancestor`, which is empty or begins with a slash. Returns
+    /// `None` if the path is not at or below `ancestor`.
+    pub fn below(&self, ancestor: &RelPath) -> Option<&str> {
+        let rest = self.0.strip_prefix(ancestor.as_str())?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)
     }
 

@@ -16,9 +16,9 @@ pub enum Role {
     Foreman,
     /// Runs tasks.
     Worker,
-    /// A replica of the directory.
+    /// A catalog replica.
     Catalog,
-    /// A command of an owner, such as `muster submit`.
+    /// A client command, such as `muster submit`, run by a person with an owner's rights.
     User,
     /// A command run by a person who may submit tasks and cancel their own tasks.
     Submitter,
@@ -38,7 +38,7 @@ impl Role {
         Role::Observer,
     ];
 
-    /// The roles of commands, which people run.
+    /// The roles of client commands, as opposed to daemons.
     pub const PEOPLE: [Role; 3] = [Role::User, Role::Submitter, Role::Observer];
 
     /// Whether this is the role of a person's command, as opposed to a daemon.
@@ -46,7 +46,8 @@ impl Role {
         Role::PEOPLE.contains(&self)
     }
 
-    /// Whether a command of this role may submit tasks, and so run programs as the workers' account.
+    /// Returns whether this role may submit tasks, which lets it run programs under the workers'
+    /// account.
     pub fn may_submit(self) -> bool {
         matches!(self, Role::User | Role::Submitter)
     }
@@ -71,7 +72,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// A text that names no role.
+/// The error for an unknown role name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the role must be master, foreman, worker, catalog, user, submitter or observer")]
 pub struct InvalidRole;

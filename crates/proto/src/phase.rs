@@ -1,4 +1,4 @@
-//! The phases by which all views group and count tasks.
+//! The task phases that status output, task listings and metrics use to group tasks.
 
 use serde::{Deserialize, Serialize};
 
@@ -106,7 +106,7 @@ impl PhaseCounts {
         ended.into_iter().fold(self.forgotten, u64::saturating_add)
     }
 
-    /// Returns the counts that views show: the rare phases only if they have tasks.
+    /// Returns the counts to display. Omits the unreachable and cancelled phases if they are empty.
     pub fn shown(&self) -> impl Iterator<Item = (Phase, u64)> {
         let is_rare = |phase| [Phase::Unreachable, Phase::Cancelled].contains(&phase);
         let counts = Phase::ALL.into_iter().map(|phase| (phase, self.get(phase)));

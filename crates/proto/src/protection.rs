@@ -1,10 +1,11 @@
-//! How workers keep tasks away from keys and from Muster's state (P8).
+//! The mechanisms by which workers stop invited users' tasks from reading keys and Muster's state
+//! (guarantee P8).
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// The means by which a worker limits the files that tasks can reach.
+/// How a worker restricts a task's file access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Protection {
     /// Tasks can reach every file that the worker's account can.
@@ -13,7 +14,7 @@ pub enum Protection {
     Landlock,
     /// A mount namespace hides keys and state from the tasks of invited people.
     Namespace,
-    /// All tasks reach only their sandbox, the system's directories and named paths.
+    /// Every task can access only its sandbox, system directories and explicitly allowed paths.
     Confined,
 }
 
@@ -46,7 +47,7 @@ impl Protection {
         }
     }
 
-    /// Adds counts up.
+    /// Sums the worker counts for each kind of protection.
     pub fn sum<'a>(counts: impl IntoIterator<Item = &'a (Protection, u32)>) -> ProtectionCounts {
         let mut sums: BTreeMap<Protection, u32> = BTreeMap::new();
         for (protection, count) in counts {

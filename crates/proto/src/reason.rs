@@ -1,4 +1,4 @@
-//! The reasons that `status`, `explain` and `workers` give, as types.
+//! Typed values for the messages that `muster status`, `muster explain` and `muster workers` print.
 //!
 //! A daemon creates a [`Note`] or an [`Explanation`] and sends it as a [`Sentence`]. The client
 //! formats the value with the `Display` implementations in [`crate::text`]. Code must not match on

@@ -1,5 +1,5 @@
-//! The form of a journal's records: `kind u8 | schema u8 | payload in postcard`, the same for every
-//! state machine.
+//! The encoding of journal records, shared by all state machines: `kind u8 | schema u8 | payload in
+//! postcard`.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -9,7 +9,8 @@ use crate::tagged::{self, DecodeError};
 
 /// The schema of records that have not changed since the first release.
 pub const PLAIN: u8 = 1;
-/// The schema of records with tasks or results, which gain [tagged fields](crate::tagged).
+/// The schema of records that contain tasks or results, which can be extended with [tagged
+/// fields](crate::tagged).
 pub const TAGGED: u8 = 9;
 
 /// Appends a record of this `kind` and `schema` to `buffer`.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An amount of each resource: what one task asks for, or the shape of one worker.
+/// An amount of each resource: either a task's request, or a worker's total capacity (its shape).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -18,7 +18,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// `n` whole cores and nothing else.
+    /// Returns `n` whole cores and no other resources.
     pub const fn cores(n: u32) -> Self {
         Self {
             cores_milli: n.saturating_mul(1_000),
@@ -28,15 +28,15 @@ impl Resources {
         }
     }
 
-    /// Whether a request of `self` fits into `room`, in every dimension.
-    pub fn fits(&self, room: &Resources) -> bool {
-        self.cores_milli <= room.cores_milli
-            && self.gpus <= room.gpus
-            && self.memory_bytes <= room.memory_bytes
-            && self.disk_bytes <= room.disk_bytes
+    /// Returns whether this request fits into `available` in every dimension.
+    pub fn fits(&self, available: &Resources) -> bool {
+        self.cores_milli <= available.cores_milli
+            && self.gpus <= available.gpus
+            && self.memory_bytes <= available.memory_bytes
+            && self.disk_bytes <= available.disk_bytes
     }
 
-    /// The number of requests of `self` that a worker of this `shape` runs side by side; at most `u32::MAX`.
+    /// Returns how many copies of this request fit into `shape` at once, saturating at `u32::MAX`.
     ///
     /// An empty request is treated as filling the worker, so that the result is never unbounded.
     pub fn times_in(&self, shape: &Resources) -> u32 {
@@ -48,13 +48,13 @@ impl Resources {
         ];
         let times = dimensions
             .iter()
-            .filter(|(asked, _)| *asked > 0)
-            .map(|(asked, has)| has / asked)
+            .filter(|(requested, _)| *requested > 0)
+            .map(|(requested, capacity)| capacity / requested)
             .min();
         u32::try_from(times.unwrap_or(1)).unwrap_or(u32::MAX)
     }
 
-    /// The sum, saturating.
+    /// Adds each resource, saturating.
     #[must_use]
     pub fn plus(&self, other: &Resources) -> Resources {
         Resources {
@@ -65,7 +65,7 @@ impl Resources {
         }
     }
 
-    /// The smallest shape that both `self` and `other` fit into.
+    /// Returns the element-wise maximum.
     #[must_use]
     pub fn max_each(&self, other: &Resources) -> Resources {
         Resources {
@@ -76,7 +76,7 @@ impl Resources {
         }
     }
 
-    /// The difference, not below zero.
+    /// Subtracts each resource, saturating at zero.
     #[must_use]
     pub fn minus(&self, other: &Resources) -> Resources {
         Resources {

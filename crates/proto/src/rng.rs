@@ -1,8 +1,8 @@
 //! A random number generator that gives the same numbers for a seed on every machine and in every
 //! release.
 
-/// SplitMix64: a counter and a mixing function. Passes the usual test batteries, takes a nanosecond, and can be
-/// split.
+/// The SplitMix64 generator: a counter and a mixing function. It passes the standard statistical
+/// tests, takes about a nanosecond per number, and can be forked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rng(u64);
 
@@ -37,7 +37,7 @@ impl Rng {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// Returns true with a chance of `chances` in a thousand.
+    /// Returns `true` with probability `chances / 1000`.
     pub fn permille(&mut self, chances: u64) -> bool {
         self.below(1_000) < chances
     }
@@ -59,7 +59,7 @@ pub fn mix(x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// 2^64 divided by the golden ratio, odd: SplitMix64's increment.
+/// SplitMix64's increment: 2^64 divided by the golden ratio, which is odd.
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
 #[cfg(test)]

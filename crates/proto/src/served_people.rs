@@ -1,11 +1,12 @@
-//! The people whose tasks a worker or a site runs.
+//! An allowlist and a denylist that decide whose tasks a worker or site runs.
 
 use crate::task::Template;
 
-/// The name of anyone who holds the federation's own keys, and therefore needs no invitation.
+/// The submitter name for anyone who holds the federation's own keys, as opposed to an invited
+/// user.
 pub const OWNER: &str = "owner";
 
-/// The people whose tasks are run: by default all.
+/// The submitters whose tasks may run. The default allows everyone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ServedPeople {
     /// An allowlist. If it is empty, everyone who is not banned is served.
@@ -15,17 +16,17 @@ pub struct ServedPeople {
 }
 
 impl ServedPeople {
-    /// Whether tasks of a template are run.
+    /// Returns whether the template's submitter may run tasks.
     pub fn allow(&self, template: &Template) -> bool {
         self.allow_person(template.submitter.as_deref())
     }
 
     /// Whether this submitter's tasks may run. `None` means the owner.
     pub fn allow_person(&self, submitter: Option<&str>) -> bool {
-        let names = |name: &String| match submitter {
+        let is_submitter = |name: &String| match submitter {
             Some(submitter) => submitter == name,
             None => name == OWNER,
         };
-        (self.served.is_empty() || self.served.iter().any(names)) && !self.banned.iter().any(names)
+        (self.served.is_empty() || self.served.iter().any(is_submitter)) && !self.banned.iter().any(is_submitter)
     }
 }

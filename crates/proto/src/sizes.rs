@@ -1,9 +1,9 @@
-//! The ladder of task sizes, which schedulers and pools share.
+//! Groups task sizes into classes, for use by the schedulers and by the pools that start workers.
 //!
-//! A table may give each task its own memory request. To keep the work per task bounded, similar
-//! sizes are grouped into a **step**: each resource and the time limit are rounded up to a power of
-//! two. For example, 300 MiB and 500 MiB are in one step. A step is only an index, and every task
-//! keeps its exact request.
+//! Every task may have a different memory request. To keep the scheduling cost per task bounded,
+//! similar sizes are grouped into a class called a **step**: each resource and the time limit are
+//! rounded up to a power of two. For example, 300 MiB and 500 MiB are in the same step. A step is
+//! only an index, and every task keeps its exact request.
 
 use crate::wire::WaitingTasks;
 use crate::{Resources, Span};
@@ -76,7 +76,7 @@ impl WaitingTasks {
         }
     }
 
-    /// Returns the same tasks with another size of their step.
+    /// Returns a copy with `size`, which should be in the same step as the current size.
     #[must_use]
     pub fn with_size(&self, size: Size) -> WaitingTasks {
         WaitingTasks {

@@ -1,23 +1,24 @@
-//! The condition of a disk: how much of its space a file store may use (X11), and whether it answers.
+//! Disk health: whether a disk has stalled, and how much of it a file store may use. The limits
+//! keep Muster's own files from filling a disk permanently (guarantee X11).
 
 use serde::{Deserialize, Serialize};
 
 use crate::Span;
 
-/// A file system that does not answer.
+/// A file system on which calls are not returning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StalledDisk {
     /// A directory that the process uses on this file system.
     pub dir: String,
-    /// The time for which the oldest call has waited.
+    /// How long the oldest pending call has been blocked.
     pub time: Span,
 }
 
 impl StalledDisk {
-    /// The longest name of a directory.
+    /// Maximum length of `dir` in bytes.
     pub const DIR_BYTES_MAX: usize = 800;
 
-    /// Returns the same stall some time later.
+    /// Returns a copy whose stall has lasted `time` longer.
     #[must_use]
     pub fn after(&self, time: Span) -> StalledDisk {
         StalledDisk {
@@ -26,11 +27,12 @@ impl StalledDisk {
         }
     }
 
-    /// Shortens the directory's name and replaces its control characters, so that it fits a note.
+    /// Creates a stall report. Truncates `dir` and replaces its control characters, so that it can
+    /// be shown in a status note.
     pub fn new(dir: &str, time: Span) -> StalledDisk {
         let printable = dir
             .chars()
-            .map(|letter| if letter.is_control() { '?' } else { letter });
+            .map(|character| if character.is_control() { '?' } else { character });
         StalledDisk {
             dir: printable.take(Self::DIR_BYTES_MAX / 4).collect(),
             time,
@@ -38,7 +40,7 @@ impl StalledDisk {
     }
 }
 
-/// What holds up the disk work of a process. The default is a healthy process.
+/// A process's stalled disks. The default value means that none has stalled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskStalls {
     /// All stalled disks, including a home directory that holds only the process's keys.
@@ -53,7 +55,7 @@ pub struct DiskStalls {
 pub struct DiskSpace {
     /// The size of the file system.
     pub total_bytes: u64,
-    /// The bytes that are free for this user. Most quotas do not show here.
+    /// The bytes available to this user. Most quotas are not reflected in this number.
     pub free_bytes: u64,
     /// Whether a write has failed for lack of space since the previous measurement.
     pub was_full: bool,
@@ -62,10 +64,11 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// A file system that is not measured yet, or that does not tell its size.
+    /// A practically unlimited size, for a file system that has not been measured or reports no
+    /// size.
     pub const UNKNOWN: DiskSpace = DiskSpace::new(1 << 60, 1 << 60);
 
-    /// Returns the space of a file system on which no write has failed.
+    /// Creates a measurement with no failed writes.
     pub const fn new(total_bytes: u64, free_bytes: u64) -> DiskSpace {
         DiskSpace {
             total_bytes,
@@ -80,23 +83,24 @@ impl DiskSpace {
     /// The cache leaves a quarter of the available space to sandboxes and other programs, and never
     /// makes the disk run low on space.
     pub fn cache_limit(self, stored: u64) -> u64 {
-        let room = stored.saturating_add(self.free_bytes);
-        room.saturating_sub((room / 4).clamp(self.free_bytes_min(), RESERVE_BYTES_MAX))
+        let usable_bytes = stored.saturating_add(self.free_bytes);
+        usable_bytes.saturating_sub((usable_bytes / 4).clamp(self.free_bytes_min(), RESERVE_BYTES_MAX))
     }
 
-    /// Returns whether less than a tenth of a small disk is free, or a gibibyte of a large one.
+    /// Returns whether free space is below 10 % of the disk or 1 GiB, whichever is less.
     pub fn is_short(self) -> bool {
         self.free_bytes < self.free_bytes_min()
     }
 
-    /// Returns whether files of this size would make even the empty disk short of space.
+    /// Returns whether `bytes` would leave the disk short of space even if it held nothing else.
     pub fn is_too_small_for(self, bytes: u64) -> bool {
         bytes > self.total_bytes - self.free_bytes_min()
     }
 
     /// Returns whether a master has free space for an input and an output of the same size.
     ///
-    /// If inputs filled the disk, the master could not store the results that release them.
+    /// Space is kept for the output because inputs are freed only once a result is stored. A disk
+    /// full of inputs would deadlock.
     pub fn has_room_for_input(self, bytes: u64) -> bool {
         bytes.saturating_add(bytes.min(self.total_bytes / 4).min(SHORT_BYTES)) <= self.free_bytes
     }
@@ -106,7 +110,7 @@ impl DiskSpace {
     }
 }
 
-/// The free bytes below which a large disk is short of space.
+/// A large disk is short of space when it has fewer free bytes than this.
 const SHORT_BYTES: u64 = 1 << 30;
 
 /// The upper limit on the free space that a cache must leave.

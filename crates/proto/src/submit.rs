@@ -1,4 +1,6 @@
-//! Submits: the tasks that one person has submitted together, and where their results go.
+//! Types that describe a submit: a group of tasks that one person submitted together.
+//!
+//! A submit's tasks come from an ensemble, a table of parameters with one row per task.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,18 +35,18 @@ impl OutputDir {
     }
 }
 
-/// The ensemble rows that correspond to the next tasks of a frame.
+/// The ensemble rows for the next `count` tasks in a submit frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rows {
     /// The first row, counted from 0.
     pub row: u64,
     /// The number of rows; at least one.
     pub count: u32,
-    /// The client's digest of these tasks, by which it recognises them later; or 0.
+    /// A digest by which the client recognises these tasks later. 0 if there is none.
     pub digest: u64,
 }
 
-/// Consecutive tasks of a submit that are consecutive rows of its ensemble.
+/// Maps a run of consecutive task ids to consecutive ensemble rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowRun {
     pub first: TaskId,
@@ -67,11 +69,11 @@ impl RowRun {
 
     /// Returns the row of a task, if it belongs to this run.
     pub fn row_of(&self, task: TaskId) -> Option<u64> {
-        let place = task
+        let offset = task
             .0
             .checked_sub(self.first.0)
-            .filter(|at| *at < self.count)?;
-        self.row.checked_add(place)
+            .filter(|distance| *distance < self.count)?;
+        self.row.checked_add(offset)
     }
 
     /// Appends `next` if it directly continues this run. Returns whether it was appended.

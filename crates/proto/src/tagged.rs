@@ -14,17 +14,20 @@ use crate::wire::bounded_decoder;
 
 /// Implements `Serialize` and `Deserialize` for a struct. Each of its fields must be listed.
 ///
-/// `fixed` fields are frozen with a release. A new field is `required` if a reader that dropped it
-/// would give a wrong result, and otherwise `ignorable`. Its name in Rust is its name in the format.
+/// `fixed` fields must not change once released. A new field is `required` if a reader that dropped
+/// it would give a wrong result, and otherwise `ignorable`. The Rust field name is also the encoded
+/// name.
 ///
-/// `kinds` names an ignorable field with the [`Kinds`](crate::reason::Kinds) of a list of
-/// sentences. JSON has only their texts.
+/// `kinds: tag of list` adds an ignorable field `tag` that holds the typed values
+/// ([`Kinds`](crate::reason::Kinds)) for the sentences in `list`. JSON contains only the sentences'
+/// text.
 ///
-/// A fixed field `name + [more] via module` is encoded together with the fields `more`:
-/// `module::join` takes all of them, and `module::split` returns a struct that has them by name.
+/// A fixed field written as `name + [more] via module` is encoded together with the fields in
+/// `more`. `module::join` combines them for encoding, and `module::split` returns a struct with the
+/// separate fields.
 ///
-/// JSON has the fields by name. If `json` names a type, its fields replace the fixed fields in
-/// JSON.
+/// In JSON, the struct is an ordinary object. If `json` names a type, that type's fields replace
+/// the fixed fields.
 #[macro_export]
 macro_rules! tagged_fields {
     ($name:ident {
@@ -42,7 +45,7 @@ macro_rules! tagged_fields {
 
             const LENGTH: usize = [$(stringify!($fixed),)* "tagged"].len();
 
-            /// The fields of a value by name, in JSON.
+            /// Serializes the value as a map from field names to values, for JSON.
             struct Named<'a> {
                 value: &'a $name,
                 has_fixed: bool,
@@ -152,7 +155,7 @@ pub enum DecodeError {
 /// See [`DecodeError`].
 pub fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, &'de [u8]), DecodeError> {
     match bounded_decoder::take(bytes) {
-        Ok((value, left)) => Ok((value, &bytes[bytes.len() - left..])),
+        Ok((value, remaining)) => Ok((value, &bytes[bytes.len() - remaining..])),
         Err(_) => Err(REFUSED
             .take()
             .map_or(DecodeError::Malformed, DecodeError::UnknownField)),
@@ -178,7 +181,8 @@ pub fn append<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) {
     postcard::serialize_with_flavor(value, Appender(bytes)).expect("plain data always serializes");
 }
 
-/// Appends to a vector. `postcard::to_extend` makes an iterator for each byte.
+/// A postcard output that appends to a vector. Avoids `postcard::to_extend`, which creates an
+/// iterator for each byte.
 struct Appender<'a>(&'a mut Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for Appender<'_> {
@@ -192,7 +196,8 @@ impl postcard::ser_flavors::Flavor for Appender<'_> {
 
     #[inline]
     fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        // Most numbers take one byte, for which a call of `memcpy` costs more than the rest.
+        // Most numbers encode to one byte. Push those directly, because a `memcpy` call would
+        // dominate the cost.
         match bytes {
             [byte] => self.0.push(*byte),
             _ => self.0.extend_from_slice(bytes),
@@ -205,7 +210,7 @@ impl postcard::ser_flavors::Flavor for Appender<'_> {
     }
 }
 
-/// The tagged fields of a value that is written.
+/// Collects a value's tagged fields during encoding.
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Fields(Vec<(&'static str, bool, Vec<u8>)>);
@@ -235,7 +240,7 @@ impl Serialize for Fields {
     }
 }
 
-/// A tagged field of a value that is read.
+/// One tagged field, borrowed from the bytes being decoded.
 #[doc(hidden)]
 #[derive(Debug, Deserialize)]
 pub struct FieldRef<'a> {
@@ -262,7 +267,7 @@ impl<'de> FieldRef<'de> {
     }
 }
 
-/// The fields of two values as one object of JSON.
+/// Serializes the fields of two values as one JSON object.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Merged<A, B>(pub A, pub B);
@@ -330,29 +335,29 @@ mod tests {
 
     #[test]
     fn a_reader_skips_an_ignorable_field_and_names_a_required_one() {
-        let mut later = Later {
+        let mut extended = Later {
             number: 7,
             nodes: None,
             comment: "new".to_owned(),
         };
-        assert_eq!(read(&bytes_of(&[&later])), Ok([Today { number: 7 }]));
-        later.nodes = Some(2);
-        let bytes = bytes_of(&later);
+        assert_eq!(read(&bytes_of(&[&extended])), Ok([Today { number: 7 }]));
+        extended.nodes = Some(2);
+        let bytes = bytes_of(&extended);
         assert_eq!(
             read::<Today>(&bytes),
             Err(DecodeError::UnknownField("nodes".to_owned()))
         );
         assert_eq!(read::<Today>(&bytes[..3]), Err(DecodeError::Malformed));
-        assert_eq!(read(&bytes), Ok(later));
+        assert_eq!(read(&bytes), Ok(extended));
     }
 
     #[test]
     fn a_field_that_the_writer_lacks_has_its_default() {
-        let later = Later {
+        let extended = Later {
             number: 7,
             ..Later::default()
         };
-        assert_eq!(bytes_of(&later), [7, 0]);
-        assert_eq!(read(&bytes_of(&Today { number: 7 })), Ok(later));
+        assert_eq!(bytes_of(&extended), [7, 0]);
+        assert_eq!(read(&bytes_of(&Today { number: 7 })), Ok(extended));
     }
 }

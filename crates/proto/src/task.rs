@@ -1,4 +1,7 @@
 //! Tasks. Each task consists of a template, which it shares with other tasks, and its own body.
+//!
+//! A submit is a group of tasks that one person submitted together. A task is leased ahead if a
+//! site receives it before its predecessors have finished.
 
 mod changes;
 mod destination;
@@ -32,10 +35,11 @@ use crate::submit::{OutputDir, SubmitKey};
 use crate::time::Span;
 use crate::{Capabilities, legacy, tagged_fields};
 
-/// The common part of many tasks. It is sent once over each link, and tasks refer to it by number.
+/// The settings that many tasks share. A template is sent once over each link, and tasks refer to
+/// it by id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Template {
-    /// The command of tasks that have none of their own.
+    /// The command for tasks whose body has no `argv`.
     pub command: Command,
     /// Environment variables that the task gets in addition to the worker's.
     pub environment: Vec<(String, String)>,
@@ -46,7 +50,7 @@ pub struct Template {
     /// The resources of each task while it runs.
     pub resources: Resources,
     pub policy: Policy,
-    /// Tasks of one category are alike: they share run-time statistics.
+    /// Groups similar tasks, which share run-time statistics.
     pub category: String,
     /// The time that a program may take to exit after SIGTERM; none for [`GRACE_DEFAULT`].
     pub grace: Option<Span>,
@@ -55,7 +59,7 @@ pub struct Template {
     pub streams: Vec<String>,
     /// The user's directory in which the tasks run; none for sandboxes.
     pub in_place: Option<InPlace>,
-    /// The number of tasks of the submit that may run at once.
+    /// Maximum number of the submit's tasks that may run concurrently.
     pub running_max: Option<u32>,
     /// The minimum time between the starts of two tasks of the submit.
     pub start_interval: Option<Span>,
@@ -67,7 +71,7 @@ pub struct Template {
     pub software: Option<Box<InputFile>>,
     /// The features that a worker must have.
     pub features: Vec<String>,
-    /// The way in which the resources of first attempts are chosen.
+    /// How the resources for a first attempt are chosen.
     pub allocation: AllocationMode,
     /// Whether a straggler runs a second time elsewhere, instead of being aborted.
     /// [`Policy::fast_abort_percent`] defines a straggler.
@@ -80,13 +84,14 @@ pub struct Template {
     /// the tasks' records, and does not hold their outcomes for delivery, because users of a batch
     /// system query their jobs instead.
     pub batch_job: Option<String>,
-    /// The directory for the outputs of tasks that have none of their own.
+    /// The default output directory, which a task body can override.
     pub output_dir: Option<Arc<OutputDir>>,
     /// The submit that the tasks belong to.
     pub submit: Option<SubmitKey>,
     /// The capabilities that the task bodies require of a worker. Set by the master.
     pub body_needs: Capabilities,
-    /// The counted resources that each task occupies. A master removes the project-wide resources.
+    /// The counted resources, such as licences, that each task occupies. The master removes the
+    /// project-wide resources from this set.
     pub counted: Counted,
     /// The share of a single GPU that each task uses, in thousandths; 0 for exclusive GPUs. Earlier
     /// releases give the task the whole device.
@@ -102,20 +107,22 @@ pub struct Template {
     /// The time that a worker must have left. A master sets it for tasks that were interrupted by
     /// the end of a batch job.
     pub time_need: Option<crate::fit::TimeNeed>,
-    /// The directory of direct inputs and outputs, as [`crate::os_text`]. Only the workers of a
-    /// command's own federation use it.
+    /// The directory through which a `muster` command exchanges files directly with workers on its
+    /// host, encoded with [`crate::os_text`]. Only workers in the command's own federation use it.
     pub direct_dir: Option<String>,
-    /// The patterns of `--exclude-input`. The output [`WHOLE_DIRECTORY`] leaves their matches out.
+    /// The `--exclude-input` patterns. Matching files are left out of a [`WHOLE_DIRECTORY`] output.
     pub excluded_paths: Vec<String>,
-    /// The limit on failures that the tasks share with the other tasks of their command.
+    /// The `--max-fails` limit, shared by all tasks that one command submitted.
     pub failure_limit: Option<FailureLimit>,
-    /// The options of the last submit, if the tasks have been updated. The master sets it.
+    /// The options as last submitted, before any `muster update`. Set by the master when the tasks
+    /// are updated.
     pub submitted_options: Option<Box<TaskChanges>>,
-    /// The template before the first update, if `submit` is `None`. Both templates share their limits.
+    /// The original template, if this one results from an update and `submit` is `None`. The two
+    /// templates share their limits.
     pub first_template: Option<crate::TemplateId>,
 }
 
-/// The pattern by which `--output .` is declared. It matches every name, hidden ones included.
+/// The pattern that represents `--output .`. It matches every name, including hidden files.
 pub const WHOLE_DIRECTORY: &str = "***";
 
 impl OutputFile {
@@ -170,7 +177,7 @@ tagged_fields!(Template {
     json: legacy::task::Template,
 });
 
-/// The part of a task that it does not share.
+/// The settings that are specific to one task.
 ///
 /// A master holds millions of bodies, so each rarely used field takes only one machine word.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -203,13 +210,13 @@ tagged_fields!(TaskBody {
     json: legacy::task::TaskBody,
 });
 
-/// Bytes of the description of a batch job.
+/// Maximum bytes in a batch job's description.
 pub const BATCH_JOB_BYTES_MAX: usize = 8 << 10;
 
-/// The exit code by which programs ask to be started again with what they have saved, as under HTCondor.
+/// The exit code with which a program asks to be restarted from its checkpoint, as in HTCondor.
 pub const EXIT_CODE_RESTART: i32 = 85;
 
-/// The kind of execution of an attempt.
+/// What a worker executes for a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// A program and its arguments, executed directly.
@@ -223,7 +230,8 @@ pub enum Command {
     Call(Argv),
 }
 
-/// A directory of the user's in which tasks run, with what a process started there would inherit.
+/// Settings for in-place tasks, which run in the user's own directory instead of a sandbox and
+/// inherit the user's umask and limits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InPlace {
     /// The absolute path, as [`crate::os_text`].
@@ -233,7 +241,6 @@ pub struct InPlace {
     /// A directory on the same file system that only the user can read and tasks do not see.
     /// Workers record their running tasks in it.
     pub marker: String,
-    /// The permissions that new files do not get.
     pub umask: u16,
     /// Resource limits, each as the kernel's resource number, the soft limit and the hard limit.
     pub limits: Vec<(u8, u64, u64)>,
@@ -246,20 +253,20 @@ pub const SLOT_MARK: char = '\u{ee00}';
 /// The time that a program may take by default to exit after SIGTERM.
 pub const GRACE_DEFAULT: Span = Span::secs(10);
 
-/// Listings omit this argument of a call and everything after it.
+/// Task listings omit this argument of a function call and everything after it.
 const UNLISTED: &str = "--data";
 
 impl Command {
-    /// Returns what listings show as the command line of a task with the arguments `own`.
-    pub fn listed(&self, own: &Argv) -> Argv {
-        if own.is_empty() {
+    /// Returns the command line that listings show for a task whose body has the arguments `task_argv`.
+    pub fn listed(&self, task_argv: &Argv) -> Argv {
+        if task_argv.is_empty() {
             return self.argv().map(Argv::shortened).unwrap_or_default();
         }
         if !matches!(self, Command::Call(_)) {
-            return own.shortened();
+            return task_argv.shortened();
         }
-        let words = Vec::from_iter(own.iter().take_while(|word| *word != UNLISTED));
-        Argv::new(&words).unwrap_or_default().shortened()
+        let args = Vec::from_iter(task_argv.iter().take_while(|arg| *arg != UNLISTED));
+        Argv::new(&args).unwrap_or_default().shortened()
     }
 
     /// The program and its arguments, if there is one.
@@ -290,20 +297,20 @@ pub enum InvalidArgv {
 }
 
 impl Argv {
-    /// Joins `words`.
+    /// Creates a command line from a program and its arguments.
     ///
     /// # Errors
     /// Fails if an argument contains a NUL byte, or the arguments together are too long.
-    pub fn new<S: AsRef<str>>(words: &[S]) -> Result<Self, InvalidArgv> {
+    pub fn new<S: AsRef<str>>(args: &[S]) -> Result<Self, InvalidArgv> {
         let mut text = String::new();
-        for (i, word) in words.iter().enumerate() {
-            if word.as_ref().contains('\0') {
+        for (i, arg) in args.iter().enumerate() {
+            if arg.as_ref().contains('\0') {
                 return Err(InvalidArgv::Nul);
             }
             if i > 0 {
                 text.push('\0');
             }
-            text.push_str(word.as_ref());
+            text.push_str(arg.as_ref());
         }
         if text.len() > WORDS_BYTES_MAX {
             return Err(InvalidArgv::Long);
@@ -317,11 +324,10 @@ impl Argv {
             return self.clone();
         }
         let mut ends = (0..=WORD_BYTES_MAX - 4).rev();
-        let end = ends.find(|at| self.0.is_char_boundary(*at)).unwrap_or(0);
+        let end = ends.find(|offset| self.0.is_char_boundary(*offset)).unwrap_or(0);
         Self(format!("{}\0...", &self.0[..end]).into())
     }
 
-    /// Whether the command line is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -473,7 +479,8 @@ pub struct FileRef {
 }
 
 impl FileRef {
-    /// Returns the name by which tasks get an output that stays at its site: `site:DIGEST:BYTES`.
+    /// Returns the string `site:DIGEST:BYTES`, by which later tasks refer to an output that stays
+    /// at its site.
     pub fn reference(&self) -> String {
         format!("{SITE_REFERENCE_PREFIX}{}:{}", self.digest, self.bytes)
     }
@@ -503,7 +510,8 @@ pub struct OutputFile {
 }
 
 impl OutputFile {
-    /// Whether a task may return something at, below or above `name` for this declaration.
+    /// Returns whether this declaration can match `name`, a path inside `name`, or one of its
+    /// parent directories.
     pub fn overlaps(&self, name: &RelPath) -> bool {
         let pairs = self.name.parts().zip(name.parts());
         let mut pairs = pairs.take_while(|(pattern, _)| *pattern != "**");
@@ -637,7 +645,7 @@ impl TaskBody {
             .map_or(&[], |progress| &progress.made_inputs)
     }
 
-    /// Returns the task's last lease ahead.
+    /// Returns the latest lease that was issued before the task's predecessors had finished.
     #[inline]
     pub fn lease_ahead(&self) -> Option<&LeaseAhead> {
         self.progress.as_ref()?.lease_ahead.as_ref()
@@ -659,7 +667,7 @@ impl TaskBody {
     /// Returns the run time that the task's checkpoint holds.
     #[inline]
     pub fn saved_time(&self) -> Span {
-        self.checkpoint().map_or(Span::ZERO, |saved| saved.run_time)
+        self.checkpoint().map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
     }
 
     /// Returns a cheap upper bound on the encoded size in bytes, which is used to split batches.
@@ -683,8 +691,8 @@ impl TaskBody {
     }
 }
 
-/// The files of a task's progress. Most tasks have none, and a small iterator costs them less than
-/// nested chains.
+/// Iterates over the files in a `TaskProgress`. Most tasks have no progress, and for them this is
+/// cheaper than nested `chain` adapters.
 #[derive(Clone)]
 struct ProgressFiles<'a> {
     progress: Option<&'a TaskProgress>,
@@ -718,21 +726,22 @@ impl Template {
             || !self.streams.is_empty()
     }
 
-    /// Whether a site may start these tasks without their master. The tasks may then run twice, and
-    /// the master cannot count them.
+    /// Returns whether these tasks may be put in a reserve, from which a site starts tasks while
+    /// the master is unreachable. Reserve tasks may run twice, and the master cannot limit how many
+    /// run.
     pub fn suits_reserve(&self) -> bool {
         !self.has_side_effects() && self.running_max.is_none() && self.start_interval.is_none()
     }
 
-    /// Returns the time that a program has to exit after it was told to.
+    /// Returns how long a program may take to exit after SIGTERM.
     pub fn grace_time(&self) -> Span {
         self.grace.unwrap_or(GRACE_DEFAULT)
     }
 
     /// Returns an upper bound on the encoded size in bytes.
     pub fn weight(&self) -> usize {
-        let in_place = self.in_place.as_ref().map_or(0, |place| {
-            place.directory.len() + place.marker.len() + 24 * place.limits.len() + 64
+        let in_place = self.in_place.as_ref().map_or(0, |settings| {
+            settings.directory.len() + settings.marker.len() + 24 * settings.limits.len() + 64
         });
         let variables = self
             .environment

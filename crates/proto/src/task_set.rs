@@ -8,7 +8,8 @@ use crate::ids::TaskId;
 /// An inclusive range of tasks.
 pub type TaskRange = (TaskId, TaskId);
 
-/// A set of tasks as ranges; memory grows with the gaps, not with the tasks.
+/// A set of task ids, stored as ranges. Memory use depends on the number of gaps, not the number of
+/// tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskSet {
     /// Maps the first task of each range to the last. Ranges neither overlap nor adjoin.
@@ -18,21 +19,19 @@ pub struct TaskSet {
 impl TaskSet {
     /// Returns whether `task` is in the set. O(log n).
     pub fn contains(&self, task: TaskId) -> bool {
-        let before = self.ranges.range(..=task.0).next_back();
-        before.is_some_and(|(_, last)| task.0 <= *last)
+        let preceding = self.ranges.range(..=task.0).next_back();
+        preceding.is_some_and(|(_, last)| task.0 <= *last)
     }
 
-    /// Whether the set has no task.
     pub fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    /// Returns the number of ranges.
     pub fn range_count(&self) -> usize {
         self.ranges.len()
     }
 
-    /// Adds `task`; `false` if it was there. O(log n).
+    /// Adds `task`. Returns `false` if it was already present. O(log n).
     pub fn insert(&mut self, task: TaskId) -> bool {
         let is_new = !self.contains(task);
         if is_new {
@@ -61,8 +60,8 @@ impl TaskSet {
 
     /// Removes a task. Returns whether it was there.
     pub fn remove(&mut self, TaskId(task): TaskId) -> bool {
-        let before = self.ranges.range(..=task).next_back();
-        let Some((&first, &last)) = before.filter(|(_, last)| task <= **last) else {
+        let preceding = self.ranges.range(..=task).next_back();
+        let Some((&first, &last)) = preceding.filter(|(_, last)| task <= **last) else {
             return false;
         };
         if first < task {
@@ -90,8 +89,8 @@ impl TaskSet {
 
     /// Returns the parts of a range that are in the set, in order.
     pub fn present_in(&self, (first, last): TaskRange) -> impl Iterator<Item = TaskRange> {
-        let before = self.ranges.range(..first.0).next_back();
-        let ranges = before.into_iter().chain(self.ranges.range(first.0..));
+        let preceding = self.ranges.range(..first.0).next_back();
+        let ranges = preceding.into_iter().chain(self.ranges.range(first.0..));
         ranges
             .take_while(move |(begin, _)| **begin <= last.0)
             .map(move |(begin, end)| (first.max(TaskId(*begin)), last.min(TaskId(*end))))
@@ -132,7 +131,7 @@ pub fn tasks_of((first, last): TaskRange) -> impl Iterator<Item = TaskId> {
     (first.0..=last.0).map(TaskId)
 }
 
-/// Formats ranges as users select them, such as `1-3,7`.
+/// Formats ranges in the command line's syntax, such as `1-3,7`.
 pub fn format_ranges(ranges: &[TaskRange]) -> String {
     let text = |(first, last): &TaskRange| {
         if first == last {
@@ -146,19 +145,19 @@ pub fn format_ranges(ranges: &[TaskRange]) -> String {
 
 /// Describes tasks in a message, such as `task 5` or `tasks 1-3,7`. A long list is truncated.
 pub fn describe_tasks(ranges: &[TaskRange]) -> String {
-    let (named, others) = ranges.split_at(ranges.len().min(RANGES_NAMED_MAX));
+    let (listed, others) = ranges.split_at(ranges.len().min(RANGES_NAMED_MAX));
     let others: u64 = others
         .iter()
         .map(|(first, last)| last.0 - first.0 + 1)
         .sum();
-    match (named, others) {
+    match (listed, others) {
         ([(first, last)], _) if first == last => format!("task {}", first.0),
-        (_, 0) => format!("tasks {}", format_ranges(named)),
-        (_, _) => format!("tasks {} and {others} more", format_ranges(named)),
+        (_, 0) => format!("tasks {}", format_ranges(listed)),
+        (_, _) => format!("tasks {} and {others} more", format_ranges(listed)),
     }
 }
 
-/// Ranges that one message names.
+/// Maximum number of ranges that one message lists.
 const RANGES_NAMED_MAX: usize = 20;
 
 #[cfg(test)]
@@ -171,19 +170,19 @@ mod tests {
     #[test]
     fn ranges_behave_as_their_single_tasks() {
         let mut rng = Rng::new(1);
-        let mut draw = |length| {
+        let mut random_range = |length| {
             let first = rng.between(2, 100);
             (TaskId(first), TaskId(first + rng.below(length) - 2))
         };
         for _ in 0..500 {
-            let added: Vec<TaskRange> = (0..10).map(|_| draw(15)).collect();
-            let singles: BTreeSet<TaskId> = added.iter().copied().flat_map(tasks_of).collect();
-            let (set, asked) = (TaskSet::from_iter(added), draw(60));
+            let added: Vec<TaskRange> = (0..10).map(|_| random_range(15)).collect();
+            let model: BTreeSet<TaskId> = added.iter().copied().flat_map(tasks_of).collect();
+            let (set, query) = (TaskSet::from_iter(added), random_range(60));
             let (present, absent): (Vec<_>, Vec<_>) =
-                tasks_of(asked).partition(|task| singles.contains(task));
-            assert!(set.present_in(asked).flat_map(tasks_of).eq(present));
+                tasks_of(query).partition(|task| model.contains(task));
+            assert!(set.present_in(query).flat_map(tasks_of).eq(present));
             assert!(
-                set.absent_in(asked)
+                set.absent_in(query)
                     .into_iter()
                     .flat_map(tasks_of)
                     .eq(absent)
@@ -195,7 +194,7 @@ mod tests {
     #[test]
     fn tasks_in_any_order_become_one_range() {
         let mut set = TaskSet::default();
-        // 7 is coprime to 100, so every number comes once.
+        // 7 is coprime to 100, so the loop visits each number from 0 to 99 once.
         for n in 0..100 {
             assert!(set.insert(TaskId(n * 7 % 100)));
             assert!(!set.insert(TaskId(n * 7 % 100)));

@@ -1,4 +1,4 @@
-//! Time as the state machines know it: monotonic, local to one process, in microseconds.
+//! The time types of the state machines: monotonic, local to one process, and in microseconds.
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 
-/// The wall time at one instant of this process's monotonic clock. Later changes of the wall clock have no effect.
+/// Pairs a monotonic instant with the wall-clock time at that instant, to convert between the two
+/// clocks. Later wall-clock jumps do not affect the conversion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WallStart {
     pub at: Time,
@@ -48,12 +49,10 @@ impl Time {
 impl Span {
     pub const ZERO: Span = Span(0);
 
-    /// `n` seconds.
     pub const fn secs(n: u64) -> Span {
         Span(n.saturating_mul(1_000_000))
     }
 
-    /// `n` milliseconds.
     pub const fn millis(n: u64) -> Span {
         Span(n.saturating_mul(1_000))
     }

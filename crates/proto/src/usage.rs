@@ -1,7 +1,9 @@
-//! The ledger's rows: the core time and GPU time that was used, by account and by hour.
+//! The usage ledger, which records core time and GPU time in one row per account and hour.
 //!
-//! The foreman or master to which a worker is connected records the rows for that worker. Foremen
-//! send their rows to their parents. A row only grows, so receiving it twice or late changes nothing.
+//! A worker's direct parent records the rows for that worker, and foremen send their rows on to
+//! their own parents. A row's totals only increase, so a duplicate or late copy can be ignored.
+//!
+//! An account covers either task attempts, or the batch jobs in which a pool runs workers.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +14,7 @@ use crate::served_people::OWNER;
 use crate::task::Template;
 use crate::{MasterId, Span};
 
-/// Who has used the time, and where.
+/// The key under which usage is recorded: who used the time, and where.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct UsageAccount {
     /// The site of the workers.
@@ -29,7 +31,7 @@ pub struct UsageAccount {
     pub pool: Option<String>,
 }
 
-/// A sum over attempts or batch jobs.
+/// The total usage of some attempts or batch jobs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Usage {
     /// Run time multiplied by cores.
@@ -38,13 +40,13 @@ pub struct Usage {
     pub gpu_time: Span,
     /// The measured CPU time of the attempts that have reported a result.
     pub cpu_time: Span,
-    /// The attempts that ran to their end or were cancelled.
+    /// The number of attempts that finished or were cancelled.
     pub tasks: u64,
     /// How many of the attempts in `tasks` failed.
     pub failed: u64,
 }
 
-/// The usage of an account that was recorded in one hour. Part of the journal formats.
+/// One account's usage in one hour. Part of the journal formats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageRow {
     pub account: UsageAccount,
@@ -54,14 +56,14 @@ pub struct UsageRow {
     pub usage: Usage,
 }
 
-/// The frame with a foreman's new and changed rows. A new link gets all rows.
+/// A frame with a foreman's new and changed rows. On a new link, the foreman sends all rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageRows {
-    /// The rows of the receiver's projects, and of batch jobs.
+    /// The rows for the receiver's projects and for batch jobs.
     pub rows: Vec<UsageRow>,
 }
 
-/// Whose attempt is running, and what it occupies.
+/// The submitter and the resources that a running attempt is charged for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunCost {
     /// The submitter, or `owner`.
@@ -85,7 +87,7 @@ struct AccountUsage {
     by_hour: BTreeMap<u64, Usage>,
 }
 
-/// Returns the hour of a time in milliseconds since 1970.
+/// Converts milliseconds since 1970 to hours since 1970.
 pub fn hour_of(ms: u64) -> u64 {
     ms / 3_600_000
 }
@@ -95,12 +97,12 @@ impl UsageTable {
     pub fn apply(&mut self, rows: &[UsageRow]) {
         for row in rows {
             let account = self.accounts.entry(row.account.clone()).or_default();
-            let before = account.by_hour.insert(row.hour, row.usage);
+            let previous = account.by_hour.insert(row.hour, row.usage);
             account.total = account
                 .total
-                .minus(before.unwrap_or_default())
+                .minus(previous.unwrap_or_default())
                 .plus(row.usage);
-            self.row_count += usize::from(before.is_none());
+            self.row_count += usize::from(previous.is_none());
         }
     }
 
@@ -117,13 +119,14 @@ impl UsageTable {
             .unwrap_or_default()
     }
 
-    /// Whether a row from a foreman is newer than the recorded row, and within the table's limit.
+    /// Returns whether to apply a row from a foreman. It must exceed the recorded version, or be
+    /// new and fit within `USAGE_ROWS_MAX`.
     pub fn accepts(&self, row: &UsageRow) -> bool {
         self.get(&row.account, row.hour)
-            .map_or(self.row_count < USAGE_ROWS_MAX, |known| known < row.usage)
+            .map_or(self.row_count < USAGE_ROWS_MAX, |recorded| recorded < row.usage)
     }
 
-    /// Returns the usage of each account from an hour on.
+    /// Returns each account's usage from `hour` onwards.
     pub fn since(&self, hour: u64) -> impl Iterator<Item = (&UsageAccount, Usage)> {
         self.accounts.iter().map(move |(account, usage)| {
             let earlier = usage.by_hour.range(..hour).map(|(_, usage)| *usage);
@@ -131,7 +134,6 @@ impl UsageTable {
         })
     }
 
-    /// Returns all rows.
     pub fn rows(&self) -> impl Iterator<Item = UsageRow> {
         self.accounts.iter().flat_map(|(account, usage)| {
             usage.by_hour.iter().map(|(&hour, &usage)| UsageRow {
@@ -163,7 +165,7 @@ impl UsageAccount {
 impl Usage {
     /// Returns the usage of occupying cores and GPUs, given in thousandths, for a time.
     pub fn of(time: Span, cores_milli: u32, gpus_milli: u32) -> Usage {
-        let times = |milli: u32| {
+        let scale_time = |milli: u32| {
             Span(
                 (u128::from(time.0) * u128::from(milli) / 1_000)
                     .try_into()
@@ -171,19 +173,19 @@ impl Usage {
             )
         };
         Usage {
-            core_time: times(cores_milli),
-            gpu_time: times(gpus_milli),
+            core_time: scale_time(cores_milli),
+            gpu_time: scale_time(gpus_milli),
             ..Usage::default()
         }
     }
 
-    /// Returns the sum.
+    /// Adds each field, saturating.
     #[must_use]
     pub fn plus(self, other: Usage) -> Usage {
         self.combine(other, u64::saturating_add)
     }
 
-    /// Returns the difference, in which no number is below zero.
+    /// Subtracts each field, saturating at zero.
     #[must_use]
     pub fn minus(self, other: Usage) -> Usage {
         self.combine(other, u64::saturating_sub)
@@ -214,7 +216,7 @@ impl RunCost {
     }
 }
 
-/// A site's limit on the core time of attempts.
+/// A site's limit on the core time that attempts may use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Budget {
     /// The project whose attempts count, or `None` for all projects.
@@ -223,14 +225,13 @@ pub struct Budget {
     pub person: Option<String>,
     /// Attempts count if they end after this time, in milliseconds since 1970.
     pub since_ms: u64,
-    /// The limit.
     pub core_time: Span,
 }
 
 impl Budget {
     /// Whether the attempts of a person in a project count against this budget.
     pub fn covers(&self, project: &str, person: &str) -> bool {
-        self.project.as_ref().is_none_or(|own| own == project)
-            && self.person.as_ref().is_none_or(|own| own == person)
+        self.project.as_ref().is_none_or(|name| name == project)
+            && self.person.as_ref().is_none_or(|name| name == person)
     }
 }

@@ -1,14 +1,14 @@
-//! The frames of a control connection.
+//! The frames that are exchanged on a control connection.
 //!
-//! A frame is `length u32 | kind u16 | schema u16 | payload`, little-endian, the payload in
-//! postcard; `length` counts the payload only. Kinds and schemas are numbers written by hand. A
-//! released payload is frozen: its successor gets the next schema number. `Hello` is the first
-//! frame each way and settles the version of a link.
+//! A frame is `length u32 | kind u16 | schema u16 | payload`. The header is little-endian, the
+//! payload is postcard, and `length` counts only the payload. Kind and schema numbers are assigned
+//! explicitly. A released payload format never changes, so a new format gets the next schema
+//! number. Each side first sends `Hello`, which negotiates the link's version.
 //!
-//! Decoding trusts nothing: a payload longer than `limits::FRAME_BYTES_MAX`, an unknown kind or
-//! schema, bytes that are left over, a sequence beyond `limits::BATCH_MAX` or a text beyond its
-//! limit are all a [`WireError`], and no input makes it panic or allocate more than a small
-//! multiple of the payload.
+//! The decoder treats its input as untrusted. It returns a [`WireError`] for a payload longer than
+//! `limits::FRAME_BYTES_MAX`, an unknown kind or schema, trailing bytes, a list longer than
+//! `limits::BATCH_MAX`, or an overlong string. No input makes it panic or allocate more than a
+//! small multiple of the payload.
 
 mod activity;
 mod addresses;
@@ -94,21 +94,23 @@ pub use workers::{WorkerInfo, WorkerKey, WorkerPage, WorkerTask};
 
 use crate::peer::Role;
 
-/// The versions of the protocol this release speaks, oldest and newest.
+/// The oldest and newest protocol versions that this release supports.
 ///
-/// Versions 1 and 8 are in [`crate::legacy`]. The newest gains fields by [`crate::tagged`].
+/// Versions 1 and 8 are implemented in [`crate::legacy`]. The newest version is extended with
+/// [`crate::tagged`] fields.
 pub const VERSIONS: (u16, u16) = (1, 12);
 
-/// The first version with keys of tasks, several templates in a submit, and [`RetryChanged`].
+/// The first version with task idempotency keys, several templates in a submit, and
+/// [`RetryChanged`].
 pub const KEYS_VERSION: u16 = TENTH_VERSION;
 
-/// The wire version of release 0.4, which has added many kinds of frames.
+/// The wire version of release 0.4.
 pub const TENTH_VERSION: u16 = 10;
-/// The first version with reserves.
+/// The first version with reserves: tasks that a site may start while its master is unreachable.
 pub const RESERVES_VERSION: u16 = 12;
 /// The first version whose masters resume a user's interrupted upload.
 pub const RESUME_VERSION: u16 = 12;
-/// The first version with updates, failure limits and the ledger.
+/// The first version with task updates, failure limits and the usage ledger.
 pub const UPDATES_VERSION: u16 = 12;
 
 /// The reason why a link is closed. The numbers are part of the wire format.
@@ -121,7 +123,7 @@ pub enum CloseCode {
     WrongRole = 1,
     /// The certificate is malformed or belongs to another federation.
     Alien = 2,
-    /// A frame that cannot be decoded, is not allowed to the role, or makes no sense.
+    /// The peer sent a frame that is malformed, forbidden for its role, or unexpected.
     Protocol = 3,
     /// The peer reads too slowly.
     Slow = 4,
@@ -137,18 +139,18 @@ pub enum CloseCode {
     NameTaken = 9,
     /// The peer's key is revoked. Since version 5.
     Revoked = 10,
-    /// Another process with a copy of the peer's state runs. Since version 5.
+    /// Another process is running with a copy of the peer's state. Since version 5.
     OtherCopy = 11,
 }
 
 /// Whether a peer of `role` may send frames of `kind`. Anything not listed here is denied.
 ///
-/// The match has no default arm: a new kind without a row does not build.
+/// The match has no wildcard arm, so that adding a frame kind forces a decision here.
 pub fn allowed(role: Role, kind: FrameKind) -> bool {
-    let parent = matches!(role, Role::Master | Role::Foreman);
-    let child = matches!(role, Role::Foreman | Role::Worker);
+    let is_parent = matches!(role, Role::Master | Role::Foreman);
+    let is_child = matches!(role, Role::Foreman | Role::Worker);
     match kind {
-        // All roles may use the catalog, and so may a replica that wants to join.
+        // Every role may use the catalog, including a replica that wants to join it.
         FrameKind::Hello
         | FrameKind::Trust
         | FrameKind::CatalogRequest
@@ -164,9 +166,9 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::Vacate
         | FrameKind::Speculate
         | FrameKind::Revise
-        | FrameKind::Recall => parent,
-        FrameKind::Offer | FrameKind::Reports | FrameKind::Inventory | FrameKind::Started => child,
-        FrameKind::RaiseEpoch | FrameKind::Activity => child,
+        | FrameKind::Recall => is_parent,
+        FrameKind::Offer | FrameKind::Reports | FrameKind::Inventory | FrameKind::Started => is_child,
+        FrameKind::RaiseEpoch | FrameKind::Activity => is_child,
         FrameKind::DescribeQueue
         | FrameKind::QueryStates
         | FrameKind::QuerySubmit
@@ -181,9 +183,10 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::Updated
         | FrameKind::SubmitInfo => role == Role::Master,
         FrameKind::Backlog | FrameKind::UsageRows | FrameKind::JobEnded => role == Role::Foreman,
-        FrameKind::Addresses => parent || role == Role::Catalog,
+        FrameKind::Addresses => is_parent || role == Role::Catalog,
         FrameKind::TimeLeft => role == Role::Worker,
-        // A site's operator starts its pools, and may otherwise be only an observer.
+        // Observers are allowed because the operator who runs a site's worker pools may have only
+        // that role.
         FrameKind::PoolCapacity | FrameKind::Pools => {
             matches!(role, Role::Foreman | Role::User | Role::Observer)
         }
@@ -198,18 +201,18 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::ReleaseKeys
         | FrameKind::UpdateTasks
         | FrameKind::CancelWaiting => matches!(role, Role::User | Role::Submitter),
-        FrameKind::FindData | FrameKind::WriteData => role.may_submit() || parent,
-        FrameKind::FoundData | FrameKind::DataWritten | FrameKind::DataPaths => parent,
+        FrameKind::FindData | FrameKind::WriteData => role.may_submit() || is_parent,
+        FrameKind::FoundData | FrameKind::DataWritten | FrameKind::DataPaths => is_parent,
         FrameKind::Explain | FrameKind::Inspect | FrameKind::Status | FrameKind::ReadOutput => {
-            role.is_person() || parent
+            role.is_person() || is_parent
         }
         FrameKind::ForgetSite | FrameKind::WithdrawReserves => role == Role::User,
-        FrameKind::Drains => role == Role::User || parent,
+        FrameKind::Drains => role == Role::User || is_parent,
         FrameKind::Submitted | FrameKind::Outcomes | FrameKind::Cancelled | FrameKind::Retried => {
             role == Role::Master
         }
-        FrameKind::ExplainReply | FrameKind::InspectReply | FrameKind::Demand => parent,
-        FrameKind::StatusReply | FrameKind::ReadOutputReply => parent || child,
+        FrameKind::ExplainReply | FrameKind::InspectReply | FrameKind::Demand => is_parent,
+        FrameKind::StatusReply | FrameKind::ReadOutputReply => is_parent || is_child,
         FrameKind::CatalogResponse | FrameKind::ReplicaHello | FrameKind::RaftMessage => {
             role == Role::Catalog
         }

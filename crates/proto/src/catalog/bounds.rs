@@ -1,4 +1,4 @@
-//! Checks the limits of catalog data.
+//! Validates catalog keys, values, commands and queries against the size limits and naming rules.
 
 use super::{
     CatalogCommand, Filter, Grant, Key, KeyKind, Member, Pattern, Project, Query, SiteInfo, Value,
@@ -30,7 +30,7 @@ impl Key {
 }
 
 impl Value {
-    /// Returns whether each part is within its limit.
+    /// Returns whether every field is within its size limit.
     pub fn is_within(&self) -> bool {
         match self {
             Value::Project(Project {
@@ -43,7 +43,7 @@ impl Value {
                 addresses, version, ..
             }) => are_valid_addresses(addresses) && version.len() <= NAME_BYTES_MAX,
             Value::Token(grant) => grant.is_within(),
-            Value::Revocation(why) => why.len() <= SETTING_BYTES_MAX,
+            Value::Revocation(reason) => reason.len() <= SETTING_BYTES_MAX,
             Value::Weight(_) => true,
             Value::Primary(record) => is_name(&record.project),
             Value::Claim(claim) => is_name(&claim.owner),
@@ -71,7 +71,8 @@ impl Member {
 }
 
 impl CatalogCommand {
-    /// Returns whether each part is within its limit, and each value fits its key.
+    /// Returns whether every field is within its limit, and each value has the same kind as its
+    /// key.
     pub fn is_within(&self) -> bool {
         match self {
             CatalogCommand::OpenSession
@@ -125,7 +126,7 @@ impl Filter {
 }
 
 impl Query {
-    /// Returns whether each part is within its limit.
+    /// Returns whether every field is within its size limit.
     pub fn is_within(&self) -> bool {
         match self {
             Query::Get(key) => key.is_well_formed(),

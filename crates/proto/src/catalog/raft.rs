@@ -11,9 +11,9 @@ use super::NodeId;
 /// A message from one replica to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// The sender; must be the node of the link's certificate.
+    /// The sender. Must match the certificate that the connection was authenticated with.
     pub from: NodeId,
-    /// The receiver; messages for another storage are dropped.
+    /// The receiver. A replica drops messages that are addressed to a different node id.
     pub to: NodeId,
     /// The sender's term; 0 only for [`MessageBody::ReadIndex`].
     pub term: u64,
@@ -108,17 +108,17 @@ pub enum MessageBody {
     },
     /// A client's request that a follower passes on to the leader. Since wire version 10.
     Forward {
-        /// The follower's number for the request.
+        /// An id that the follower chooses to match the response to the request.
         number: u64,
         /// The client.
         requester: crate::Peer,
-        /// The time that the follower waits.
+        /// How long the follower waits for the response.
         timeout: crate::Span,
         operation: Box<crate::wire::CatalogOperation>,
     },
     /// The response to [`MessageBody::Forward`].
     ForwardResponse {
-        /// The number of the request.
+        /// The `number` of the forwarded request.
         number: u64,
         /// The response for the client.
         response: Box<super::Response>,
@@ -152,7 +152,7 @@ pub enum VoteResult {
 /// An entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Counted from 1.
+    /// The position in the log, starting at 1.
     pub index: u64,
     /// The term of the leader that proposed the entry.
     pub term: u64,
@@ -219,6 +219,5 @@ pub struct HardState {
     pub term: u64,
     /// The node that the replica voted for in `term`; `NodeId(0)` for none.
     pub vote: NodeId,
-    /// The commit index.
     pub commit: u64,
 }

@@ -1,6 +1,6 @@
-//! Decides when a certificate is renewed or replaced (P7). The same rules hold for hosts, daemons,
-//! people, replicas and pools. Times are milliseconds since 1970, by a clock that may jump either
-//! way.
+//! Decides when to renew or replace a certificate, so that certificates in use stay valid for years
+//! (guarantee P7). The same rules apply to every kind of holder. Times are wall-clock milliseconds
+//! since 1970, and may jump forwards or backwards.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use super::DAY_MS;
 
 /// The maximum tolerated clock skew. Certificates are backdated by this amount.
 pub const CLOCK_SLACK_MS: u64 = DAY_MS;
-/// How long before a certificate expires users are warned.
+/// Users are warned this long before a certificate expires.
 pub const WARNING_MS: u64 = 7 * DAY_MS;
 
 /// The facts that decide whether a certificate is renewed or replaced.
@@ -21,7 +21,7 @@ pub struct HeldCertificate {
     pub standing: Standing,
 }
 
-/// How a federation regards a certificate, whatever its dates are.
+/// A certificate's trust status, independent of its validity period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// Issued by the newest authority.
@@ -34,7 +34,7 @@ pub enum Standing {
     Refused,
 }
 
-/// What a certificate needs, in the order of urgency.
+/// The action that a certificate needs, from least to most urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
     /// The certificate is fresh.
@@ -89,8 +89,9 @@ pub struct RenewalAttempts {
 }
 
 impl RenewalAttempts {
-    /// Whether the next attempt is due. A new list of trusted keys, or a clock that was set back, ends the wait.
-    pub fn is_due(&self, now_ms: u64, need: Need, trust: u64) -> bool {
+    /// Returns whether the next attempt is due. The back-off ends early if the trust list has
+    /// changed or the clock was set back.
+    pub fn is_due(&self, now_ms: u64, need: Need, trust_version: u64) -> bool {
         let wait_max_ms = match need {
             Need::Nothing => return false,
             Need::Renewal | Need::NewKey => ROUTINE_WAIT_MAX_MS,
@@ -98,13 +99,13 @@ impl RenewalAttempts {
         };
         let wait_ms = wait_max_ms.min(FIRST_WAIT_MS << self.failures.min(16));
         self.failures == 0
-            || trust != self.trust
+            || trust_version != self.trust
             || !(self.at_ms..self.at_ms.saturating_add(wait_ms)).contains(&now_ms)
     }
 
     /// Records a renewal attempt, and what the certificate still needs afterwards.
-    pub fn note(&mut self, now_ms: u64, left: Need, trust: u64) {
-        let failures = if left == Need::Nothing {
+    pub fn note(&mut self, now_ms: u64, remaining_need: Need, trust_version: u64) {
+        let failures = if remaining_need == Need::Nothing {
             0
         } else {
             self.failures.saturating_add(1)
@@ -112,7 +113,7 @@ impl RenewalAttempts {
         *self = RenewalAttempts {
             failures,
             at_ms: now_ms,
-            trust,
+            trust: trust_version,
         };
     }
 }
@@ -156,12 +157,13 @@ mod tests {
             }
         }
 
-        /// `authority_ms` is the authority's time, if it answers.
-        fn step(&mut self, now_ms: u64, authority_ms: Option<u64>, trust: u64) -> Need {
-            if self.attempts.is_due(now_ms, self.held.need(now_ms), trust) {
+        /// Attempts a renewal if one is due. `authority_ms` is the authority's clock, or `None` if
+        /// the authority does not answer.
+        fn step(&mut self, now_ms: u64, authority_ms: Option<u64>, trust_version: u64) -> Need {
+            if self.attempts.is_due(now_ms, self.held.need(now_ms), trust_version) {
                 self.asked += 1;
                 self.held = authority_ms.map_or(self.held, |at_ms| issued(at_ms, self.life_ms));
-                self.attempts.note(now_ms, self.held.need(now_ms), trust);
+                self.attempts.note(now_ms, self.held.need(now_ms), trust_version);
             }
             self.held.need(now_ms)
         }
@@ -173,12 +175,12 @@ mod tests {
             (0..40).zip([CERTIFICATE_LIFE_MS, WORKER_LIFE_MS].into_iter().cycle())
         {
             let mut holder = Holder::new(life_ms);
-            let begins = mix(seed) % (60 * DAY_MS) + DAY_MS;
-            for since in (0..800 * DAY_MS).step_by(3_600_000) {
-                let is_down = since >= begins && (since - begins) % (50 * DAY_MS) < 20 * DAY_MS;
-                let now_ms = START_MS + since;
+            let first_outage_ms = mix(seed) % (60 * DAY_MS) + DAY_MS;
+            for elapsed_ms in (0..800 * DAY_MS).step_by(3_600_000) {
+                let is_down = elapsed_ms >= first_outage_ms && (elapsed_ms - first_outage_ms) % (50 * DAY_MS) < 20 * DAY_MS;
+                let now_ms = START_MS + elapsed_ms;
                 let need = holder.step(now_ms, (!is_down).then_some(now_ms), 0);
-                assert!(need.is_usable(), "seed {seed}, day {}", since / DAY_MS);
+                assert!(need.is_usable(), "seed {seed}, day {}", elapsed_ms / DAY_MS);
                 assert!(
                     is_down || holder.held.ends_ms - now_ms >= 21 * DAY_MS,
                     "seed {seed}"

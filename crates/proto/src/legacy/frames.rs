@@ -1,6 +1,7 @@
 //! The frame formats of wire versions 1 to 8. Payloads are encoded as tuples of their fields.
 //!
-//! A version 8 peer is sent the last schema of each kind of frame, and a version 1 peer the first.
+//! Each kind of frame has its own schema number, which identifies the payload format. A version 8
+//! peer is sent the last schema of each kind, and a version 1 peer is sent schema 1.
 
 use super::outcome::{self, AttemptReport, Outcome, RESULT_SCHEMA};
 use super::task::{TaskBody, Template};
@@ -13,13 +14,13 @@ use crate::wire::{
 };
 use crate::{AttemptNo, MasterId, Resources, Span, TaskId, TemplateId};
 
-/// Whether a kind has had this schema.
+/// Returns whether `schema` is a valid legacy schema for this kind of frame.
 pub(crate) fn has_schema(kind: FrameKind, schema: u16) -> bool {
     (1..=last_schema(kind)).contains(&schema)
 }
 
 fn last_schema(kind: FrameKind) -> u16 {
-    let last = LAST_SCHEMAS.iter().find(|(known, _)| *known == kind);
+    let last = LAST_SCHEMAS.iter().find(|(listed_kind, _)| *listed_kind == kind);
     last.map_or(1, |(_, schema)| *schema)
 }
 
@@ -45,21 +46,22 @@ pub(crate) fn plain_schema(frame: &Frame) -> u16 {
     if is_list { 2 } else { 1 }
 }
 
-/// Appends the payload that a peer of `version` gets for `frame`. Returns its kind and schema.
+/// Appends `frame`'s payload in the format of wire `version`. Returns the kind and schema for the
+/// header.
 pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (FrameKind, u16) {
-    let is_first = version < LAST_VERSION;
-    let other = substitute(frame).or_else(|| super::v9::substitute(frame));
-    let other = substitute_for_first(other.as_ref().unwrap_or(frame))
-        .filter(|_| is_first && (other.is_none() || matches!(frame, Frame::Revise(_))))
-        .or(other);
-    let frame = other.as_ref().unwrap_or(frame);
+    let is_v1 = version < LAST_VERSION;
+    let replacement = substitute(frame).or_else(|| super::v9::substitute(frame));
+    let replacement = substitute_for_first(replacement.as_ref().unwrap_or(frame))
+        .filter(|_| is_v1 && (replacement.is_none() || matches!(frame, Frame::Revise(_))))
+        .or(replacement);
+    let frame = replacement.as_ref().unwrap_or(frame);
     if let Frame::Offer(offer) = frame {
         append(&(&offer.host, &offer.shapes), bytes);
-        if !is_first {
+        if !is_v1 {
             append(&offer.processor_level, bytes);
         }
     } else if let Frame::Assign(assign) = frame {
-        encode_assign(assign, is_first, bytes);
+        encode_assign(assign, is_v1, bytes);
     } else if let Frame::Inventory(inventory) = frame {
         let held = inventory
             .held
@@ -73,32 +75,32 @@ pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (Frame
         let mut tasks: Vec<TaskBody> = submit
             .tasks
             .iter()
-            .map(|body| body_for(body, is_first))
+            .map(|body| body_for(body, is_v1))
             .collect();
         let needs = submit.tasks.iter().map(crate::task::TaskBody::needs);
         let needs = needs.collect::<crate::Capabilities>() | submit.template.needs();
-        if !is_first && needs.contains(crate::Capabilities::SNAPSHOTS) {
+        if !is_v1 && needs.contains(crate::Capabilities::SNAPSHOTS) {
             tasks.iter_mut().for_each(TaskBody::accept_saved_outputs);
         }
-        let template = template_for(&submit.template, is_first);
+        let template = template_for(&submit.template, is_v1);
         append(&(submit.session, submit.sequence, template, tasks), bytes);
     } else if let Frame::Reports(frame) = frame {
-        encode_reports(frame, is_first, bytes);
+        encode_reports(frame, is_v1, bytes);
     } else if let Frame::Outcomes(frame) = frame {
-        encode_outcomes(frame, is_first, bytes);
+        encode_outcomes(frame, is_v1, bytes);
     } else if let Frame::Demand(demand) = frame {
-        encode_demand(demand, is_first, bytes);
+        encode_demand(demand, is_v1, bytes);
     } else if let Frame::Pools(frame) = frame {
         append(&frame.pools, bytes);
     } else if let Frame::StatusReply(status) = frame {
-        encode_status(status, is_first, bytes);
+        encode_status(status, is_v1, bytes);
     } else {
         frame.encode_payload(bytes);
         return (frame.kind(), plain_schema(frame));
     }
     (
         frame.kind(),
-        if is_first {
+        if is_v1 {
             1
         } else {
             last_schema(frame.kind())
@@ -207,7 +209,8 @@ fn substitute(frame: &Frame) -> Option<Frame> {
         return Some(nothing_for_child(project.master));
     }
     if let Frame::Follow(follow) = frame {
-        // A version 8 master holds only the tasks whose outcomes the person may collect.
+        // Send a `Watch` instead, because a version 8 master only holds tasks whose outcomes the
+        // user may collect.
         let ranges = vec![(follow.task, follow.task)];
         return Some(crate::wire::Watch { ranges }.into());
     }
@@ -237,7 +240,7 @@ fn substitute(frame: &Frame) -> Option<Frame> {
     else {
         return None;
     };
-    let known = match refusal {
+    let v8_refusal = match refusal {
         SubmitRefusal::NoSpace | SubmitRefusal::Leaving | SubmitRefusal::MissingFile => *refusal,
         SubmitRefusal::OutputOfOthers(_) => SubmitRefusal::MissingFile,
         SubmitRefusal::TooManyTasks(_)
@@ -247,13 +250,13 @@ fn substitute(frame: &Frame) -> Option<Frame> {
     Some(
         Submitted {
             sequence: *sequence,
-            result: Err(known),
+            result: Err(v8_refusal),
         }
         .into(),
     )
 }
 
-/// Returns the replacement for a frame that version 8 has and version 1 lacks.
+/// Returns the replacement for a frame that exists in version 8 but not in version 1.
 #[allow(
     clippy::wildcard_enum_match_arm,
     reason = "the kinds of version 8 are frozen"
@@ -280,7 +283,7 @@ fn substitute_for_first(frame: &Frame) -> Option<Frame> {
             attempts: Vec::new(),
         }
         .into(),
-        // The foreman answers that it does not have the output.
+        // Ask for the output of a nonexistent task, so that the foreman replies "not found".
         Frame::FindData(find) => Frame::from(ReadOutput {
             ask: find.ask,
             master: find.master,
@@ -298,7 +301,7 @@ fn substitute_for_first(frame: &Frame) -> Option<Frame> {
     })
 }
 
-/// Returns a frame that does nothing at a child.
+/// Returns a frame that a child treats as a no-op.
 pub(super) fn nothing_for_child(master: MasterId) -> Frame {
     Cancel {
         master,
@@ -307,17 +310,17 @@ pub(super) fn nothing_for_child(master: MasterId) -> Frame {
     .into()
 }
 
-fn template_for(template: &crate::task::Template, is_first: bool) -> Template {
+fn template_for(template: &crate::task::Template, is_v1: bool) -> Template {
     let mut old = Template::from(template);
-    if is_first {
+    if is_v1 {
         old.reduce_to_first();
     }
     old
 }
 
-fn body_for(body: &crate::task::TaskBody, is_first: bool) -> TaskBody {
+fn body_for(body: &crate::task::TaskBody, is_v1: bool) -> TaskBody {
     let mut old = TaskBody::from(body);
-    if is_first {
+    if is_v1 {
         old.reduce_to_first();
     }
     old
@@ -325,17 +328,17 @@ fn body_for(body: &crate::task::TaskBody, is_first: bool) -> TaskBody {
 
 type AssignedTasks = Vec<(TaskId, AttemptNo, TemplateId, TaskBody)>;
 
-fn encode_assign(assign: &Assign, is_first: bool, bytes: &mut Vec<u8>) {
+fn encode_assign(assign: &Assign, is_v1: bool, bytes: &mut Vec<u8>) {
     let templates = assign.templates.iter();
     let templates: Vec<_> = templates
-        .map(|(id, template)| (*id, template_for(template, is_first)))
+        .map(|(id, template)| (*id, template_for(template, is_v1)))
         .collect();
     let task = |assigned: &Assigned| {
         (
             assigned.task,
             assigned.attempt_no,
             assigned.template,
-            body_for(&assigned.body, is_first),
+            body_for(&assigned.body, is_v1),
         )
     };
     let tasks: AssignedTasks = assign.tasks.iter().map(task).collect();
@@ -389,13 +392,13 @@ fn decode_assign(payload: &[u8]) -> Result<Frame, DecodeError> {
     .into())
 }
 
-fn encode_reports(frame: &Reports, is_first: bool, bytes: &mut Vec<u8>) {
+fn encode_reports(frame: &Reports, is_v1: bool, bytes: &mut Vec<u8>) {
     let mut reports: Vec<AttemptReport> = frame.reports.iter().map(Into::into).collect();
-    if is_first {
+    if is_v1 {
         reports.iter_mut().for_each(AttemptReport::reduce_to_first);
     }
     append(&(frame.master, &reports), bytes);
-    if !is_first {
+    if !is_v1 {
         outcome::append_measurements(
             reports.iter_mut().filter_map(AttemptReport::result_mut),
             bytes,
@@ -403,19 +406,19 @@ fn encode_reports(frame: &Reports, is_first: bool, bytes: &mut Vec<u8>) {
     }
 }
 
-fn encode_outcomes(frame: &Outcomes, is_first: bool, bytes: &mut Vec<u8>) {
+fn encode_outcomes(frame: &Outcomes, is_v1: bool, bytes: &mut Vec<u8>) {
     let mut outcomes: Vec<Outcome> = frame.outcomes.iter().map(Into::into).collect();
-    if is_first {
+    if is_v1 {
         outcomes.iter_mut().for_each(Outcome::reduce_to_first);
     }
     append(&(&outcomes, frame.open), bytes);
-    if !is_first {
+    if !is_v1 {
         outcome::append_measurements(outcomes.iter_mut().filter_map(Outcome::result_mut), bytes);
     }
 }
 
-fn encode_demand(demand: &Demand, is_first: bool, bytes: &mut Vec<u8>) {
-    // The workers of these releases have no counted resources.
+fn encode_demand(demand: &Demand, is_v1: bool, bytes: &mut Vec<u8>) {
+    // Omit tasks that need counted resources, because legacy workers have none.
     let tasks = demand
         .tasks
         .iter()
@@ -429,7 +432,7 @@ fn encode_demand(demand: &Demand, is_first: bool, bytes: &mut Vec<u8>) {
         })
         .unzip();
     append(&tasks, bytes);
-    if !is_first {
+    if !is_v1 {
         append(&(&demand.drained, features), bytes);
     }
 }
@@ -463,7 +466,7 @@ fn decode_demand(schema: u16, payload: &[u8]) -> Result<Frame, DecodeError> {
     .into())
 }
 
-fn encode_status(status: &StatusReply, is_first: bool, bytes: &mut Vec<u8>) {
+fn encode_status(status: &StatusReply, is_v1: bool, bytes: &mut Vec<u8>) {
     append(
         &(
             status.epoch,
@@ -477,7 +480,7 @@ fn encode_status(status: &StatusReply, is_first: bool, bytes: &mut Vec<u8>) {
         &(&status.links, &status.notes, &status.cache, &status.sites),
         bytes,
     );
-    if !is_first {
+    if !is_v1 {
         append(&(status.failed, status.master, &status.pools), bytes);
     }
 }

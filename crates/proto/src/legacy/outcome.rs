@@ -1,6 +1,6 @@
 //! The format of results in wire versions 1 to 8, and in the journals of the same releases.
 //!
-//! From schema 7 on, a list of further measurements follows a payload, with one for each result.
+//! From schema 7 on, the payload is followed by a list of extra measurements, one entry per result.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::outcome::{self as model, CapturedStream, Failure, Loss, Resource, Res
 use crate::tagged::{self, DecodeError};
 use crate::{AttemptNo, RelPath, Span, TaskId};
 
-/// The last schema of payloads with results.
+/// The last legacy schema for payloads that contain results.
 pub const RESULT_SCHEMA: u8 = 7;
 
 /// The earlier form of [`model::RunResult`].
@@ -92,7 +92,7 @@ enum OutcomeKind {
     Cancelled,
 }
 
-/// Reads the bytes that follow a payload of `schema` into its `results`.
+/// Decodes the extra measurements that follow a payload, and stores them in `results`.
 ///
 /// # Errors
 /// Fails if the bytes do not match the schema.
@@ -111,7 +111,7 @@ pub fn read_measurements<'a>(
     list.next().map_or(Ok(()), |_| Err(DecodeError::Malformed))
 }
 
-/// Appends the bytes that follow a payload of [`RESULT_SCHEMA`] with these `results`.
+/// Appends the extra measurements for `results`, as [`RESULT_SCHEMA`] requires.
 pub(super) fn append_measurements<'a>(
     results: impl Iterator<Item = &'a mut RunResult>,
     bytes: &mut Vec<u8>,
@@ -132,7 +132,7 @@ impl RunResult {
 impl AttemptReport {
     pub(super) fn result_mut(&mut self) -> Option<&mut RunResult> {
         match &mut self.end {
-            AttemptEnd::Ran(ran) => Some(ran),
+            AttemptEnd::Ran(run) => Some(run),
             AttemptEnd::Lost(_) => None,
         }
     }
@@ -140,7 +140,7 @@ impl AttemptReport {
     /// Replaces values that wire version 1 cannot read with their closest equivalents.
     pub(super) fn reduce_to_first(&mut self) {
         match &mut self.end {
-            AttemptEnd::Ran(ran) => ran.reduce_to_first(),
+            AttemptEnd::Ran(run) => run.reduce_to_first(),
             AttemptEnd::Lost(loss) => {
                 *loss = match *loss {
                     Loss::NotServed => Loss::NotStaged,
@@ -163,7 +163,7 @@ impl AttemptReport {
 impl Outcome {
     pub fn result_mut(&mut self) -> Option<&mut RunResult> {
         match &mut self.kind {
-            OutcomeKind::Ran(_, ran) => Some(ran),
+            OutcomeKind::Ran(_, run) => Some(run),
             OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
         }
     }
@@ -171,17 +171,17 @@ impl Outcome {
     /// Replaces values that wire version 1 cannot read with their closest equivalents.
     pub(super) fn reduce_to_first(&mut self) {
         match &mut self.kind {
-            OutcomeKind::Ran(_, ran) if ran.result == Err(Failure::Cancelled) => {
+            OutcomeKind::Ran(_, run) if run.result == Err(Failure::Cancelled) => {
                 self.kind = OutcomeKind::Cancelled;
             }
-            OutcomeKind::Ran(_, ran) => ran.reduce_to_first(),
+            OutcomeKind::Ran(_, run) => run.reduce_to_first(),
             OutcomeKind::GivenUp(failure) => reduce_failure(failure),
             OutcomeKind::Cancelled => {}
         }
     }
 }
 
-/// Returns the nearest failure that wire version 8 has.
+/// Maps a failure to its closest equivalent in wire version 8.
 fn known_failure(failure: &Failure) -> Failure {
     if let Failure::NoCheckpoint(_) = failure {
         Failure::Exit(crate::task::EXIT_CODE_RESTART)
@@ -201,7 +201,8 @@ fn reduce_failure(failure: &mut Failure) {
         Failure::OutputUnchanged(name) => Failure::OutputMissing(name.clone()),
         Failure::NoInterpreter(_) => Failure::NotFound,
         Failure::Cancelled => Failure::Signal(SIGTERM),
-        // A version 1 client prints "input (of t3, which it needs) is missing".
+        // Version 1 has no dependency failure, so report a missing input. The client then prints
+        // "input (of t3, which it needs) is missing".
         Failure::Dependency(task) => RelPath::new(&format!("(of {task}, which it needs)"))
             .map_or(Failure::LostTooOften, Failure::InputMissing),
         Failure::NoRoom(_)
@@ -230,28 +231,28 @@ fn reduce_failure(failure: &mut Failure) {
 }
 
 impl From<&model::RunResult> for Box<RunResult> {
-    fn from(ran: &model::RunResult) -> Box<RunResult> {
-        let used = ran.measured;
+    fn from(run: &model::RunResult) -> Box<RunResult> {
+        let usage = run.measured;
         let list = outputs::join(
-            &ran.outputs,
-            &ran.dropped_files,
-            &ran.lower_limits,
-            &ran.list_layout,
+            &run.outputs,
+            &run.dropped_files,
+            &run.lower_limits,
+            &run.list_layout,
         );
         Box::new(RunResult {
-            result: ran.result.as_ref().copied().map_err(known_failure),
-            worker: ran.worker.clone(),
-            wall: used.wall,
-            cpu: used.cpu,
-            rss_bytes_max: used.rss_bytes_max,
-            stdout: ran.stdout.clone(),
-            stderr: ran.stderr.clone(),
+            result: run.result.as_ref().copied().map_err(known_failure),
+            worker: run.worker.clone(),
+            wall: usage.wall,
+            cpu: usage.cpu,
+            rss_bytes_max: usage.rss_bytes_max,
+            stdout: run.stdout.clone(),
+            stderr: run.stderr.clone(),
             outputs: list.to_eighth(),
             more: MoreMeasured {
-                read_bytes: used.read_bytes,
-                written_bytes: used.written_bytes,
-                disk_bytes: used.disk_bytes,
-                processor_level: used.processor_level,
+                read_bytes: usage.read_bytes,
+                written_bytes: usage.written_bytes,
+                disk_bytes: usage.disk_bytes,
+                processor_level: usage.processor_level,
             },
         })
     }
@@ -300,7 +301,7 @@ impl From<&model::AttemptReport> for AttemptReport {
             task: report.task,
             attempt_no: report.attempt_no,
             end: match &report.end {
-                model::AttemptEnd::Ran(ran) => AttemptEnd::Ran((&**ran).into()),
+                model::AttemptEnd::Ran(run) => AttemptEnd::Ran((&**run).into()),
                 model::AttemptEnd::Lost(loss) => AttemptEnd::Lost(*loss),
                 model::AttemptEnd::TooLarge(_) => AttemptEnd::Lost(Loss::NoSpace),
             },
@@ -314,7 +315,7 @@ impl From<AttemptReport> for model::AttemptReport {
             task: old.task,
             attempt_no: old.attempt_no,
             end: match old.end {
-                AttemptEnd::Ran(ran) => model::AttemptEnd::Ran((*ran).into()),
+                AttemptEnd::Ran(run) => model::AttemptEnd::Ran((*run).into()),
                 AttemptEnd::Lost(loss) => model::AttemptEnd::Lost(loss),
             },
         }
@@ -326,8 +327,8 @@ impl From<&model::Outcome> for Outcome {
         Outcome {
             task: outcome.task,
             kind: match &outcome.kind {
-                model::OutcomeKind::Ran { attempt_no, ran } => {
-                    OutcomeKind::Ran(*attempt_no, (&**ran).into())
+                model::OutcomeKind::Ran { attempt_no, ran: run } => {
+                    OutcomeKind::Ran(*attempt_no, (&**run).into())
                 }
                 model::OutcomeKind::GivenUp(failure) => {
                     OutcomeKind::GivenUp(known_failure(failure))
@@ -345,9 +346,9 @@ impl From<Outcome> for model::Outcome {
         model::Outcome {
             task: old.task,
             kind: match old.kind {
-                OutcomeKind::Ran(attempt_no, ran) => model::OutcomeKind::Ran {
+                OutcomeKind::Ran(attempt_no, run) => model::OutcomeKind::Ran {
                     attempt_no,
-                    ran: (*ran).into(),
+                    ran: (*run).into(),
                 },
                 OutcomeKind::GivenUp(failure) => model::OutcomeKind::GivenUp(failure),
                 OutcomeKind::Cancelled => model::OutcomeKind::Cancelled,
@@ -362,5 +363,4 @@ impl From<Outcome> for model::Outcome {
 
 /// The signal with which the kernel kills a process that uses too many resources.
 const SIGKILL: i32 = 9;
-/// The signal by which programs are told to exit.
 const SIGTERM: i32 = 15;

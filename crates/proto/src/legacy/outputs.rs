@@ -1,8 +1,9 @@
-//! The list of outputs, as all wire versions and journals encode it.
+//! Encodes and decodes a result's list of outputs. All wire versions and journals use this format.
 //!
-//! The encoded list mixes returned files, dropped files and lower limits, and represents each as a
-//! file entry. The model has three separate lists. [`ListLayout`] keeps the remaining details, so
-//! that a decoded list encodes to the same bytes again.
+//! The encoded list holds three kinds of item, each represented as a file entry: returned files,
+//! files that were dropped with the sandbox, and resource limits that were lower on the worker than
+//! in the user's shell. `RunResult` keeps them in three separate lists. [`ListLayout`] stores the
+//! original order, so that a decoded list encodes to the same bytes again.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -11,7 +12,7 @@ use crate::outcome::{DropReason, DroppedFile, LowerLimit, Packing, ProcessLimit,
 use crate::task::{FileAttributes, FileRef, OutputLocation, ThinVec};
 use crate::{Digest, RelPath};
 
-/// An entry of the list. Its name is borrowed while it is encoded.
+/// An entry in the encoded list. `Name` is generic so that encoding can borrow the name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputEntry<Name = RelPath> {
     /// The name of the file or the limit.
@@ -47,12 +48,12 @@ pub enum EntryKind {
     UnchangedPack,
     /// A file at its site, with attributes.
     AttributedAtSite(FileAttributes),
-    /// A direct output with this number, since wire version 10.
+    /// An output in the template's `direct_dir`, with its file number there. Since wire version 10.
     Direct(FileAttributes, u64),
 }
 
-/// The details of a decoded list that the model lacks: a slot for each dropped file, then for each
-/// limit.
+/// The details needed to re-encode a list exactly: one slot for each dropped file, then one for
+/// each limit.
 ///
 /// The layout is empty for lists that this release writes: returned files, then dropped files, then
 /// limits, with zeros in the unused fields. Earlier workers mix special files in with the returned
@@ -68,7 +69,7 @@ struct EntrySlot {
     executable: bool,
 }
 
-/// The parts of a list, for encoding.
+/// A view that serialises the three separate lists as one.
 #[derive(Debug)]
 pub struct JoinedList<'a> {
     files: &'a [ReturnedFile],
@@ -86,7 +87,7 @@ pub struct SplitList {
     pub list_layout: ListLayout,
 }
 
-/// Returns the list that holds these parts.
+/// Combines the separate lists for encoding.
 #[inline]
 pub fn join<'a>(
     files: &'a [ReturnedFile],
@@ -102,7 +103,7 @@ pub fn join<'a>(
     }
 }
 
-/// Sorts the entries of a list into the parts of the model.
+/// Splits decoded entries into returned files, dropped files and limits.
 #[inline]
 pub fn split(entries: Vec<OutputEntry>) -> SplitList {
     if entries.is_empty() {
@@ -139,8 +140,8 @@ pub fn split(entries: Vec<OutputEntry>) -> SplitList {
         });
     list.outputs = files.collect();
     slots.extend(limit_slots);
-    let usual = (list.outputs.len()..).map(EntrySlot::usual);
-    if !slots.iter().copied().eq(usual.take(slots.len())) {
+    let default_slots = (list.outputs.len()..).map(EntrySlot::usual);
+    if !slots.iter().copied().eq(default_slots.take(slots.len())) {
         list.list_layout = ListLayout(slots);
     }
     list
@@ -160,13 +161,13 @@ impl<'a> JoinedList<'a> {
         let limits =
             limits.map(|limit| (limit_name(&limit.kind), limit.value, EntryKind::LowerLimit));
         let mut others = Vec::new();
-        for (at, (name, bytes, kind)) in dropped.chain(limits).enumerate() {
-            let usual = EntrySlot::usual(self.files.len() + at);
+        for (offset, (name, bytes, kind)) in dropped.chain(limits).enumerate() {
+            let default_slot = EntrySlot::usual(self.files.len() + offset);
             let EntrySlot {
                 index,
                 digest,
                 executable,
-            } = *self.layout.0.get(at).unwrap_or(&usual);
+            } = *self.layout.0.get(offset).unwrap_or(&default_slot);
             let file = FileRef { digest, bytes };
             others.push((
                 index,
@@ -191,7 +192,7 @@ impl<'a> JoinedList<'a> {
 
     /// Returns the entries that wire version 8 can read.
     pub(super) fn to_eighth(&self) -> Vec<OutputEntry> {
-        let known = self.entries().into_iter().filter_map(|entry| {
+        let supported = self.entries().into_iter().filter_map(|entry| {
             let kind = if let EntryKind::AttributedAtSite(_) = entry.kind {
                 EntryKind::Site
             } else if let EntryKind::Unchanged(_) | EntryKind::UnchangedPack = entry.kind {
@@ -206,7 +207,7 @@ impl<'a> JoinedList<'a> {
                 kind,
             })
         });
-        known.collect()
+        supported.collect()
     }
 }
 
@@ -241,7 +242,7 @@ pub(super) fn reduce_to_first(entries: &mut Vec<OutputEntry>) {
     }
 }
 
-/// An entry in the terms of the model.
+/// A decoded entry.
 enum ListItem {
     Returned(ReturnedFile),
     Dropped(RelPath, DropReason),
@@ -316,7 +317,8 @@ impl Serialize for ReturnedFile {
     }
 }
 
-/// Outside a result, as in a master's cache of outputs, only returned files are ever listed.
+/// Accepts only returned files, because lists outside a result, such as a master's output cache,
+/// contain no other kind of entry.
 impl<'de> Deserialize<'de> for ReturnedFile {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match OutputEntry::<RelPath>::deserialize(deserializer)?.into_item() {

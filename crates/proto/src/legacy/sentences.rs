@@ -1,13 +1,16 @@
-//! Notes and explanations in wire versions 1 to 9, which send plain text without a typed value.
+//! Handles status notes and `muster explain` lines for wire versions 1 to 9, which send them as
+//! plain text without a typed value.
 //!
-//! The functions here recognise such text by matching its words. Released clients match the same
-//! words, so the wording in [`crate::text`] must keep them; `tests/proto/reasons.rs` checks that.
+//! The functions here classify the text by matching fixed phrases. Released clients match the same
+//! phrases, so the messages in [`crate::text`] must keep them. `tests/proto/reasons.rs` checks
+//! this.
 
 use crate::logs::task_record::without_numbers;
 use crate::reason::HasSentence;
 use crate::wire::{Answer, Frame, StatusReply};
 
-/// The suffix of the state line of a function call that no connected worker accepts.
+/// The phrase that ends a function-call task's state line when no connected worker accepts the
+/// call.
 pub const SERVER_REFUSED: &str =
     "or none can run its server, for example for lack of the right Python";
 
@@ -56,7 +59,7 @@ pub fn site_of_note(note: &str) -> Option<&str> {
     crate::peer::is_name(site).then_some(site)
 }
 
-/// Whether a note states the share of a project at a site.
+/// Returns whether a note reports a project's fair share at a site.
 pub fn is_share(note: &str) -> bool {
     note.contains(" of what is used here, and is due ")
 }
@@ -72,21 +75,21 @@ pub fn is_about_pool(note: &str, site: &str, pool: &str) -> bool {
 }
 
 /// Whether two notes differ only in their numbers.
-pub fn are_alike(one: &str, other: &str) -> bool {
-    if is_share(one) {
-        // The names of projects may differ in a digit alone.
-        one.split(" uses ").next() == other.split(" uses ").next()
+pub fn are_alike(note: &str, other: &str) -> bool {
+    if is_share(note) {
+        // Compare the project names exactly, because two names may differ only in a digit.
+        note.split(" uses ").next() == other.split(" uses ").next()
     } else {
-        without_numbers(one) == without_numbers(other)
+        without_numbers(note) == without_numbers(other)
     }
 }
 
-/// Whether the state of a task says that it may wait.
+/// Returns whether a task's state line mentions waiting.
 pub fn says_waiting(line: &str) -> bool {
     line.contains("wait")
 }
 
-/// Whether the state of a task says that no worker accepts this call.
+/// Returns whether a task's state line says that no worker accepts the function call.
 pub fn is_refused_call(line: &str) -> bool {
     line.ends_with(SERVER_REFUSED)
 }

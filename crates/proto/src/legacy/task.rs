@@ -1,7 +1,7 @@
 //! The format of tasks in wire versions 1 to 8, and in the journals of the same releases.
 //!
 //! In this format, six settings are encoded as environment variables, dependencies and software are
-//! inputs, and the other settings are parts of the command.
+//! encoded as input files, and the remaining settings are part of the command.
 
 use std::sync::Arc;
 
@@ -104,12 +104,13 @@ impl Template {
 }
 
 impl TaskBody {
-    /// Replaces what wire version 1 cannot read.
+    /// Replaces file options that wire version 1 cannot read with their closest equivalents.
     pub(super) fn reduce_to_first(&mut self) {
         reduce_files(&mut self.inputs, &mut self.outputs);
     }
 
-    /// Accepts outputs that an earlier attempt has written. Wire version 8 makes them inputs.
+    /// Lets required outputs exist before the task starts, because wire version 8 passes an earlier
+    /// attempt's outputs as inputs.
     pub(super) fn accept_saved_outputs(&mut self) {
         accept_saved(&mut self.outputs);
     }
@@ -124,7 +125,8 @@ fn accept_saved(outputs: &mut [OutputFile]) {
     }
 }
 
-/// Returns outputs as wire version 8 declares them, where a checkpoint is an output of failures.
+/// Converts outputs to wire version 8, which represents a checkpoint as an output that is returned
+/// on failure.
 fn outputs_of(outputs: &[OutputFile]) -> Vec<OutputFile> {
     let mut outputs = outputs.to_vec();
     for output in outputs
@@ -238,7 +240,8 @@ fn set_command(template: &mut model::Template, command: Command) {
     }
 }
 
-/// Sets the setting that a variable stands for, or else adds it to the environment.
+/// Applies a legacy environment variable: sets the template field that it encodes, or adds it to
+/// the environment if it is an ordinary variable.
 fn set_variable(template: &mut model::Template, name: String, value: String) {
     match name.as_str() {
         variables::SUBMITTER => template.submitter = Some(value),
@@ -253,7 +256,8 @@ fn set_variable(template: &mut model::Template, name: String, value: String) {
             let seconds = value.parse::<u64>().ok();
             template.keep_failed = seconds.map(|seconds| Span(seconds.saturating_mul(1_000_000)));
         }
-        // A task without checkpoints has merely inherited this variable from a batch job.
+        // Treat the variable as a setting only for tasks with checkpoints. Other tasks have merely
+        // inherited it from a batch job.
         variables::BATCH_JOB if template.checkpoint && value.len() <= BATCH_JOB_BYTES_MAX => {
             template.batch_job = Some(value);
         }
@@ -264,16 +268,16 @@ fn set_variable(template: &mut model::Template, name: String, value: String) {
 impl From<&model::TaskBody> for TaskBody {
     fn from(body: &model::TaskBody) -> TaskBody {
         let mut files = body.inputs.to_vec();
-        let made = body.made_inputs().iter().map(|made| &made.files);
-        for gained in made.chain(body.checkpoint().map(|checkpoint| &checkpoint.files)) {
-            model::replace_inputs(&mut files, gained);
+        let predecessor_outputs = body.made_inputs().iter().map(|predecessor_outputs| &predecessor_outputs.files);
+        for added_files in predecessor_outputs.chain(body.checkpoint().map(|checkpoint| &checkpoint.files)) {
+            model::replace_inputs(&mut files, added_files);
         }
         let mut inputs = inputs_of(&files, body.software.as_deref());
         inputs.extend(
             body.dependencies
                 .iter()
                 .enumerate()
-                .map(|(place, dependency)| input_of_dependency(place, dependency)),
+                .map(|(index, dependency)| input_of_dependency(index, dependency)),
         );
         TaskBody {
             words: body.argv.clone(),
@@ -299,19 +303,19 @@ fn inputs_of(inputs: &[model::InputFile], software: Option<&model::InputFile>) -
         file: input.file,
         form,
     };
-    let form_of = |kind| match kind {
+    let to_legacy_kind = |kind| match kind {
         model::InputKind::Data => InputKind::Data,
         model::InputKind::Program => InputKind::Program,
         model::InputKind::Archive => InputKind::Archive,
         model::InputKind::File(attributes) => InputKind::File(attributes),
     };
-    let inputs = inputs.iter().map(|file| input(file, form_of(file.kind)));
+    let inputs = inputs.iter().map(|file| input(file, to_legacy_kind(file.kind)));
     inputs
         .chain(software.map(|file| input(file, InputKind::Software)))
         .collect()
 }
 
-fn input_of_dependency(place: usize, dependency: &model::Dependency) -> InputFile {
+fn input_of_dependency(index: usize, dependency: &model::Dependency) -> InputFile {
     let kind = match dependency.kind {
         model::DependencyKind::Succeeded => DependencyKind::Succeeded,
         model::DependencyKind::Failed => DependencyKind::Failed,
@@ -320,10 +324,10 @@ fn input_of_dependency(place: usize, dependency: &model::Dependency) -> InputFil
         | model::DependencyKind::RenamedOutput { .. }
         | model::DependencyKind::Overlay(_) => DependencyKind::Output,
     };
-    let numbered = || RelPath::new(&format!(".after-{place}")).expect("a plain word is a path");
+    let placeholder_name = || RelPath::new(&format!(".after-{index}")).expect("a plain word is a path");
     let (first, last) = (dependency.first, dependency.last);
     InputFile {
-        name: dependency.output().cloned().unwrap_or_else(numbered),
+        name: dependency.output().cloned().unwrap_or_else(placeholder_name),
         file: FileRef {
             digest: Digest([0; 32]),
             bytes: 0,
@@ -332,7 +336,7 @@ fn input_of_dependency(place: usize, dependency: &model::Dependency) -> InputFil
     }
 }
 
-/// Sorts inputs into files, software and dependencies.
+/// Splits legacy inputs into files, software and dependencies.
 fn body_of(inputs: Vec<InputFile>) -> model::TaskBody {
     let mut body = model::TaskBody::default();
     let mut files = Vec::with_capacity(inputs.len());

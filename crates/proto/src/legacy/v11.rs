@@ -1,4 +1,4 @@
-//! Converts frames for peers of wire versions 10 and 11.
+//! Downgrades frames for peers that speak wire version 10 or 11.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::wire::{Recall, Started};
 /// The failure that peers up to version 11 get instead of [`Failure::Overlapped`].
 pub(super) const OVERLAPPED: Failure = Failure::LostTooOften;
 
-/// Returns the frame to send instead, if `frame` has something that the peer does not know.
+/// Returns a replacement for `frame` if it uses anything added in version 12, and otherwise `None`.
 pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
     let has_overlapped = |report: &AttemptReport| matches!(&report.end, AttemptEnd::Ran(ran) if ran.has_overlapped());
     let given_up = OutcomeKind::GivenUp(Failure::Overlapped);
@@ -45,7 +45,7 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
     }
 }
 
-/// Returns the closest earlier frame for the kinds that version 12 has added between daemons.
+/// Maps a daemon-to-daemon frame added in version 12 to its closest older equivalent.
 pub(super) fn substitute(frame: &Frame) -> Option<Frame> {
     if let Frame::Revise(frame) = frame {
         return Some(
@@ -56,7 +56,7 @@ pub(super) fn substitute(frame: &Frame) -> Option<Frame> {
             .into(),
         );
     }
-    // An empty report of starts does nothing.
+    // Replace `UsageRows` with an empty `Started` frame, which is a no-op.
     matches!(frame, Frame::UsageRows(_)).then(|| {
         Started {
             master: crate::MasterId(0),

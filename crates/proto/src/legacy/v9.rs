@@ -1,4 +1,4 @@
-//! Converts children's frames and outcomes for peers that speak wire version 9.
+//! Downgrades frames for peers that speak wire version 9.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
         let mut frame = frame.clone();
         for report in &mut frame.reports {
             match &mut report.end {
-                AttemptEnd::Ran(ran) => reduce_run(ran),
+                AttemptEnd::Ran(run) => reduce_run(run),
                 AttemptEnd::TooLarge(_) => report.end = AttemptEnd::Lost(Loss::NoSpace),
                 AttemptEnd::Lost(_) => {}
             }
@@ -26,7 +26,7 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
         let mut frame = frame.clone();
         for outcome in &mut frame.outcomes {
             match &mut outcome.kind {
-                OutcomeKind::Ran { ran, .. } => reduce_run(ran),
+                OutcomeKind::Ran { ran: run, .. } => reduce_run(run),
                 OutcomeKind::GivenUp(failure) => {
                     if let Some(earlier) = earlier_failure(failure) {
                         *failure = earlier;
@@ -61,7 +61,8 @@ pub(super) fn substitute(frame: &Frame) -> Option<Frame> {
 
 fn substitute_for_data(frame: &Frame) -> Option<Frame> {
     if let Frame::WriteData(write) = frame {
-        // The foreman answers that it does not have this output.
+        // Version 9 has no `WriteData`. Ask for the output of a nonexistent task instead, so that
+        // the foreman replies "not found".
         let (ask, master) = (write.ask, Some(write.master));
         Some(
             ReadOutput {
@@ -101,24 +102,24 @@ pub(super) fn earlier_failure(failure: &Failure) -> Option<Failure> {
         return Some(super::v11::OVERLAPPED);
     }
     if let Failure::OutlastsJobs(job) = failure {
-        let is_time = job.cause == JobEndCause::TimeLimit;
-        return Some(if is_time {
+        let hit_time_limit = job.cause == JobEndCause::TimeLimit;
+        return Some(if hit_time_limit {
             Failure::TimeLimit
         } else {
             Failure::LostTooOften
         });
     }
-    if let Failure::NotStored(place, _) = failure {
-        return Some(Failure::OutputMissing(place.path.clone()));
+    if let Failure::NotStored(destination, _) = failure {
+        return Some(Failure::OutputMissing(destination.path.clone()));
     }
-    // The peer prints the operating system's message for `ENOSPC`.
+    // Report a full disk as `ENOSPC`, for which the peer prints the operating system's message.
     matches!(failure, Failure::NoRoom(_) | Failure::DirectoryFull)
         .then_some(Failure::CannotStart(ENOSPC))
 }
 
-fn reduce_run(ran: &mut Arc<RunResult>) {
-    if let Some(earlier) = ran.result.as_ref().err().and_then(earlier_failure) {
-        Arc::make_mut(ran).result = Err(earlier);
+fn reduce_run(run: &mut Arc<RunResult>) {
+    if let Some(earlier) = run.result.as_ref().err().and_then(earlier_failure) {
+        Arc::make_mut(run).result = Err(earlier);
     }
 }
 

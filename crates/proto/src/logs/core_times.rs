@@ -1,11 +1,11 @@
-//! The core time that each person's tasks have used.
+//! Sums up core time (run time multiplied by requested cores) for each submitter.
 
 use std::collections::BTreeMap;
 
 use crate::Span;
 use crate::served_people::OWNER;
 
-/// Sums of run time times requested cores, by submitter.
+/// Total core time by submitter name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CoreTimes(BTreeMap<String, Span>);
 
@@ -21,7 +21,7 @@ impl CoreTimes {
         );
     }
 
-    /// Adds the sums of another part of the log.
+    /// Adds all totals from `other`.
     pub fn merge(&mut self, other: &CoreTimes) {
         other
             .iter()

@@ -7,7 +7,8 @@ use crate::logs::load_history::LoadSample;
 use crate::logs::task_record::TaskRecord;
 use crate::wire::PoolSize;
 
-/// A line of the log. Times are milliseconds since 1970; lines that were logged again after a crash have none.
+/// One line of the log. Times are milliseconds since 1970. Lines that were logged again after a
+/// crash have no time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event {
@@ -52,7 +53,8 @@ pub enum Event {
         retried_ms: Option<u64>,
     },
     LoadSampled(LoadSample),
-    /// A person's total in the ledger. It is logged while it exceeds the time of their ended tasks.
+    /// A person's total core time according to the usage ledger. Logged only while it exceeds the
+    /// sum over their finished tasks.
     CoreTimeUsed {
         person: String,
         core_time: crate::Span,
@@ -67,7 +69,7 @@ pub enum Event {
     Other,
 }
 
-/// Workers of one size.
+/// A group of workers with equal resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoggedWorkers {
     pub count: u32,

@@ -1,5 +1,5 @@
-//! Groups the failed tasks of an event log by their error messages, and counts the repaired tasks,
-//! whose retries have succeeded.
+//! Groups the failed tasks in an event log by error message. Also counts the repaired tasks: failed
+//! tasks whose retry succeeded.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use super::task_record::{TaskRecord, TaskState};
 use crate::TaskId;
 use crate::task_set::TaskSet;
 
-/// The failures of a project.
+/// A project's failed tasks, grouped by error message.
 #[derive(Clone, Debug, Default)]
 pub struct FailureGroups {
     groups: BTreeMap<String, Group>,
@@ -53,13 +53,13 @@ impl FailureGroups {
 
     /// Adds a task that has succeeded.
     pub fn add_success(&mut self, task: TaskId) {
-        // A retry cannot end before the first failure.
+        // Successes matter only as retries, so skip them until the first failure has been seen.
         if !self.groups.is_empty() {
             self.succeeded.insert(task);
         }
     }
 
-    /// Adds failed tasks, each with the number of its retry.
+    /// Records retries, given as pairs of the failed task and the task that retries it.
     pub fn add_retries(&mut self, tasks: &[(TaskId, TaskId)]) {
         self.retries.extend(tasks.iter().copied());
     }

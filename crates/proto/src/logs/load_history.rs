@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::phase::PhaseCounts;
 
-/// What a project did in a span of time.
+/// A project's load during one time span.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadSample {
     /// The end of the span, in milliseconds since 1970.
     pub at_ms: u64,
     /// The length of the span.
     pub span_ms: u64,
-    /// The tasks at the end of the span.
+    /// The number of tasks in each phase at the end of the span.
     pub phases: PhaseCounts,
     /// The total run time of tasks within the span, by site.
     pub run_ms: BTreeMap<String, u64>,
@@ -26,7 +26,7 @@ impl LoadSample {
         self.at_ms.saturating_sub(self.span_ms)
     }
 
-    /// Adds run time of a site.
+    /// Adds `ms` to a site's run time.
     pub fn add_run_time(&mut self, site: &str, ms: u64) {
         if ms > 0 {
             let sum = self.run_ms.entry(site.to_owned()).or_default();
@@ -93,29 +93,29 @@ impl LoadHistory {
     fn downsample(&mut self) {
         let begin_ms = self.samples.first().map_or(0, LoadSample::begin_ms);
         let end_ms = self.samples.last().map_or(0, |last| last.at_ms);
-        let mut parts = PARTS;
+        let mut age_divisor = PARTS;
         while self.samples.len() > SAMPLES_MAX / 4 * 3 {
-            // Preserve the resolution both for a chart of the whole history and for charts of any
-            // recent part.
-            let longest_ms = (end_ms - begin_ms) / (4 * parts).max(1);
-            self.samples.dedup_by(|next, kept| {
-                let span_max_ms = longest_ms.min((end_ms - next.at_ms) / parts.max(1));
-                let fits = parts == 0 || next.at_ms - kept.begin_ms() <= span_max_ms;
-                if fits {
-                    kept.merge(next);
+            // Limit a merged sample relative to both the whole history and the sample's age, so
+            // that charts of the whole history and of any recent part stay detailed.
+            let longest_ms = (end_ms - begin_ms) / (4 * age_divisor).max(1);
+            self.samples.dedup_by(|next, previous| {
+                let span_max_ms = longest_ms.min((end_ms - next.at_ms) / age_divisor.max(1));
+                let can_merge = age_divisor == 0 || next.at_ms - previous.begin_ms() <= span_max_ms;
+                if can_merge {
+                    previous.merge(next);
                 }
-                fits
+                can_merge
             });
-            parts /= 2;
+            age_divisor /= 2;
         }
     }
 }
 
-/// The name under which further sites are counted together.
+/// The name under which sites beyond `SITES_MAX` are summed.
 pub const OTHER_SITES: &str = "(others)";
 /// The maximum number of separate sites in one sample.
 pub const SITES_MAX: usize = 16;
-/// Samples of a history: enough for a month in the resolution of `PARTS`.
+/// Maximum number of samples in a history: enough for a month at the resolution that `PARTS` sets.
 pub const SAMPLES_MAX: usize = 3_000;
 /// A merged sample spans at most its age divided by this number.
 const PARTS: u64 = 100;

@@ -1,4 +1,4 @@
-//! The record of a task in a foreman's log: who ran what at the site, and when. A line of JSON.
+//! One JSON line in a foreman's task log, which records who ran what at the site, and when.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,7 @@ pub struct SiteTask {
     pub project: String,
     /// The task's number at its master.
     pub task: TaskId,
-    /// The worker.
+    /// The name of the worker that ran the task.
     pub host: String,
     /// The task's program and arguments, truncated to fit.
     pub command: Vec<String>,
@@ -35,7 +35,6 @@ pub struct SiteTask {
     pub is_interrupted: bool,
     /// The wall-clock run time.
     pub wall: Span,
-    /// The task's CPU time.
     pub cpu: Span,
     /// The requested cores, in thousandths.
     pub cores_milli: u32,
@@ -47,16 +46,18 @@ pub struct SiteTask {
     /// Whether a user cancelled the task. A cancellation is not counted as a failure.
     #[serde(skip_serializing_if = "is_default")]
     pub is_cancelled: bool,
-    /// The project's master. Lines of earlier releases have none, and are added to the ledger once.
+    /// The project's master. `None` in lines from earlier releases, which are imported into the
+    /// usage ledger once.
     #[serde(skip_serializing_if = "is_default")]
     pub master: Option<MasterId>,
-    /// Set if the line is not about a task, but has the time of batch jobs since the last such line.
+    /// If set, the line describes no task. Instead it holds the batch job time that was used since
+    /// the previous line with this field.
     #[serde(skip_serializing_if = "is_default")]
     pub paid: Option<Usage>,
 }
 
 impl SiteTask {
-    /// Returns what this attempt adds to the ledger.
+    /// Returns this attempt's contribution to the usage ledger.
     pub fn usage(&self) -> Usage {
         Usage {
             cpu_time: self.cpu,

@@ -1,4 +1,4 @@
-//! The record of a task in lists and in a master's event log: a line of JSON.
+//! The JSON record that describes a task in task listings and in a master's event log.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use crate::task::Argv;
 use crate::text::error_excerpt::ErrorExcerpt;
 use crate::time::Span;
 
-/// The record of a task, with its current location or its result.
+/// Describes a task: where it is while it is open (unfinished), and its result afterwards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskRecord {
     pub task: TaskId,
@@ -58,7 +58,7 @@ pub struct TaskRecord {
     /// succeeded.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub repaired: u64,
-    /// An input of which other tasks have read a different version.
+    /// Set if an input was recomputed, and other tasks have read a different version of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mixed_input: Option<crate::outcome::MixedInput>,
     /// The number of attempts that were made.
@@ -97,8 +97,8 @@ pub struct TaskRecord {
     /// The phase of an open task, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_phase: Option<Phase>,
-    /// The first task of the queue in which this task waits at the master. The overview says why
-    /// that queue waits.
+    /// The first task in this task's queue at the master. Identifies the queue, whose reason for
+    /// waiting is in the project overview.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_in_queue: Option<TaskId>,
 }
@@ -147,7 +147,7 @@ impl TaskState {
 }
 
 impl TaskRecord {
-    /// Whether `command` equals the task's command after the same truncation.
+    /// Returns whether `command`, truncated in the same way, equals the recorded command.
     pub fn has_command(&self, command: &[String]) -> bool {
         Argv::new(command)
             .is_ok_and(|argv| TaskRecord::waiting(self.task, &argv).command == self.command)
@@ -155,17 +155,17 @@ impl TaskRecord {
 
     /// Returns the task's command, with `sh` replaced by `bash` if Bash runs it.
     pub fn shown_command(&self) -> Vec<String> {
-        let mut words = self.command.clone();
-        let shell = words
+        let mut args = self.command.clone();
+        let shell = args
             .iter_mut()
-            .find(|word| matches!(word.as_str(), "sh" | "/bin/sh"));
+            .find(|arg| matches!(arg.as_str(), "sh" | "/bin/sh"));
         if let Some(shell) = shell.filter(|_| self.is_in_bash) {
             "bash".clone_into(shell);
         }
-        words
+        args
     }
 
-    /// The record of a task that waits.
+    /// Creates the record for a waiting task.
     pub fn waiting(task: TaskId, argv: &Argv) -> TaskRecord {
         TaskRecord {
             task,
@@ -202,7 +202,7 @@ impl TaskRecord {
         }
     }
 
-    /// The record of a task that has its outcome.
+    /// Creates the record for a finished task.
     pub fn ended(outcome: &Outcome, argv: &Argv, ended_ms: Option<u64>) -> TaskRecord {
         let state = match (outcome.is_done(), outcome.is_cancelled()) {
             (true, _) => TaskState::Done,
@@ -221,22 +221,22 @@ impl TaskRecord {
             OutcomeKind::Ran { ran, .. } => {
                 record.host.clone_from(&ran.worker);
                 record.wall = ran.measured.wall;
-                let is_earlier = |run_ms: &u64| {
+                let is_recorded_late = |run_ms: &u64| {
                     *run_ms > 0
                         && ended_ms.is_none_or(|recorded_ms| {
                             recorded_ms.saturating_sub(*run_ms) >= LATE_MS
                         })
                 };
-                record.run_ended_ms = Some(ran.measured.ended_ms).filter(is_earlier);
+                record.run_ended_ms = Some(ran.measured.ended_ms).filter(is_recorded_late);
                 record.cpu = ran.measured.cpu;
                 record.memory_bytes = ran.measured.rss_bytes_max;
                 record.failure = ran.result.clone().err();
                 if record.failure.is_some() {
                     record.stderr = shorten_stderr(&ran.stderr.tail);
-                    let printed = || ErrorExcerpt::of(&shorten_stderr(&ran.stdout.tail)).cause;
+                    let stdout_error = || ErrorExcerpt::of(&shorten_stderr(&ran.stdout.tail)).cause;
                     record.printed_error = ErrorExcerpt::of(&record.stderr)
                         .lacks_message
-                        .then(printed)
+                        .then(stdout_error)
                         .filter(|cause| !cause.is_empty());
                 }
             }
@@ -268,8 +268,8 @@ impl TaskRecord {
             .unwrap_or_else(|| ErrorExcerpt::of(&self.stderr).cause)
     }
 
-    /// Returns a text that is equal for tasks that have failed with the same message. Numbers are
-    /// ignored, except for the exit code and the signal.
+    /// Returns a key for grouping tasks that failed with the same message. Numbers are ignored,
+    /// except for the exit code and the signal.
     pub fn failure_pattern(&self) -> String {
         let mut cause = format!("{:?}", self.failure);
         if !matches!(self.failure, Some(Failure::Exit(_) | Failure::Signal(_))) {
@@ -291,32 +291,32 @@ impl TaskRecord {
 /// Returns the end of standard error, preceded by the error message if that would otherwise be cut
 /// off.
 fn shorten_stderr(stderr: &[u8]) -> String {
-    let end = |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
-    let (cause, kept) = (
-        ErrorExcerpt::of(&end(usize::MAX)).cause,
-        end(STDERR_BYTES_MAX),
+    let last_bytes = |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
+    let (cause, tail) = (
+        ErrorExcerpt::of(&last_bytes(usize::MAX)).cause,
+        last_bytes(STDERR_BYTES_MAX),
     );
-    let half = end(STDERR_BYTES_MAX / 2);
-    match half.split_once('\n').filter(|(_, lines)| !lines.is_empty()) {
-        Some((_, lines)) if ErrorExcerpt::of(&kept).cause != cause => {
+    let short_tail = last_bytes(STDERR_BYTES_MAX / 2);
+    match short_tail.split_once('\n').filter(|(_, lines)| !lines.is_empty()) {
+        Some((_, lines)) if ErrorExcerpt::of(&tail).cause != cause => {
             let start = cause
                 .char_indices()
-                .take_while(|(at, _)| *at < STDERR_BYTES_MAX / 3);
+                .take_while(|(offset, _)| *offset < STDERR_BYTES_MAX / 3);
             format!(
                 "{}\n  ... lines left out\n{lines}",
                 String::from_iter(start.map(|(_, letter)| letter))
             )
         }
-        Some(_) | None => kept.into_owned(),
+        Some(_) | None => tail.into_owned(),
     }
 }
 
 /// Returns the beginning of a message, with `#` for each number.
 pub fn without_numbers(line: &str) -> String {
     let mut text = String::new();
-    for letter in line.chars().take(PATTERN_LETTERS_MAX) {
-        if !letter.is_ascii_digit() {
-            text.push(letter);
+    for character in line.chars().take(PATTERN_LETTERS_MAX) {
+        if !character.is_ascii_digit() {
+            text.push(character);
         } else if !text.ends_with('#') {
             text.push('#');
         }
@@ -324,7 +324,8 @@ pub fn without_numbers(line: &str) -> String {
     text
 }
 
-/// The delay from which a result counts as late. Synchronised clocks differ by less.
+/// A result counts as late if it is recorded at least this long after the run ended. Larger than
+/// the skew between synchronised clocks.
 const LATE_MS: u64 = 250;
 
 fn is_zero(bytes: &u64) -> bool {
@@ -333,23 +334,23 @@ fn is_zero(bytes: &u64) -> bool {
 
 /// Returns the leading arguments of a command line, up to about `COMMAND_BYTES_MAX`.
 fn truncate_command(argv: &Argv) -> Vec<String> {
-    let mut room = COMMAND_BYTES_MAX;
-    let words = argv.iter().take_while(|word| {
-        let has_room = room > 0;
-        room = room.saturating_sub(word.len() + 1);
-        has_room
+    let mut bytes_left = COMMAND_BYTES_MAX;
+    let args = argv.iter().take_while(|arg| {
+        let fits = bytes_left > 0;
+        bytes_left = bytes_left.saturating_sub(arg.len() + 1);
+        fits
     });
-    let words = words.map(|word| {
-        let word = os_text::display(word);
-        let cut = word.char_indices().nth(COMMAND_BYTES_MAX);
-        cut.map_or(&*word, |(end, _)| &word[..end]).to_owned()
+    let args = args.map(|arg| {
+        let arg = os_text::display(arg);
+        let cutoff = arg.char_indices().nth(COMMAND_BYTES_MAX);
+        cutoff.map_or(&*arg, |(end, _)| &arg[..end]).to_owned()
     });
-    words.collect()
+    args.collect()
 }
 
-/// The number of characters of a message by which failures are compared.
+/// The number of leading characters that are compared when grouping error messages.
 const PATTERN_LETTERS_MAX: usize = 200;
 /// The length of a command line after which further arguments are dropped.
 const COMMAND_BYTES_MAX: usize = 1 << 10;
-/// Bytes of standard error that are kept.
+/// Maximum bytes of standard error in a record.
 const STDERR_BYTES_MAX: usize = 1 << 10;

@@ -1,5 +1,5 @@
-//! The data that a simulation needs about a finished task in addition to its record: files,
-//! predecessors and policy.
+//! Extra data that the event log stores for each finished task, so that the simulator can replay
+//! it: files, predecessors and scheduling settings.
 
 use std::cmp::Reverse;
 
@@ -35,11 +35,11 @@ pub struct TaskWork {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoggedSettings {
-    /// Priority, time limit, retries, stragglers and algorithm.
+    /// The priority, time limit, retry count, straggler handling and placement algorithm.
     pub policy: Policy,
-    /// Whether a straggler runs a second time.
+    /// Whether a straggler gets a speculative second attempt.
     pub speculation: bool,
-    /// The tasks of the submit that may run at once.
+    /// Maximum number of the submit's tasks that may run concurrently.
     pub running_max: Option<u32>,
     /// The memory that each task has asked for.
     pub memory_bytes: u64,
@@ -53,17 +53,17 @@ pub struct LoggedSettings {
     pub delays_starts: bool,
 }
 
-/// A file in the log: a number that is equal for identical files, and the size in bytes.
+/// A logged file: an id that is equal for identical files, and the size in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LoggedFile(pub u64, pub u64);
 
 impl TaskWork {
     /// Describes a task, with the result of its attempt if it has one.
     pub fn of(template: &Template, body: &TaskBody, ran: Option<&RunResult>) -> TaskWork {
-        let made = body.made_inputs().iter().flat_map(|made| made.all_files());
-        let own = body
+        let predecessor_outputs = body.made_inputs().iter().flat_map(|predecessor_outputs| predecessor_outputs.all_files());
+        let task_inputs = body
             .submitted_files()
-            .chain(made)
+            .chain(predecessor_outputs)
             .map(|input| logged(input.file));
         let direct = body
             .direct_inputs
@@ -73,13 +73,13 @@ impl TaskWork {
             template.files().map(|input| logged(input.file)),
             SHARED_FILES_MAX,
         );
-        inputs.extend(largest(own.chain(direct), LISTED_MAX));
+        inputs.extend(largest(task_inputs.chain(direct), LISTED_MAX));
         let outputs = || ran.iter().flat_map(|ran| &ran.outputs);
         let direct = outputs()
             .filter(|output| output.direct_number.is_some())
             .map(|output| output.file);
         let returned = ran.iter().flat_map(|ran| ran.travelling()).chain(direct);
-        let staying = outputs().filter(|output| output.location.is_at_site());
+        let site_outputs = outputs().filter(|output| output.location.is_at_site());
         let settings = LoggedSettings {
             policy: template.policy.clone(),
             gpus: template.resources.gpus,
@@ -93,7 +93,7 @@ impl TaskWork {
             after: predecessors(body),
             inputs,
             outputs: largest(returned.map(logged), LISTED_MAX),
-            site_outputs: largest(staying.map(|output| logged(output.file)), LISTED_MAX),
+            site_outputs: largest(site_outputs.map(|output| logged(output.file)), LISTED_MAX),
             settings: (settings != LoggedSettings::default()).then(|| Box::new(settings)),
         }
     }
@@ -104,17 +104,17 @@ impl TaskWork {
     }
 }
 
-/// Returns the last ranges of a task's predecessors.
+/// Returns a task's predecessors as at most `LISTED_MAX` ranges, highest first.
 fn predecessors(body: &TaskBody) -> Vec<(TaskId, TaskId)> {
-    let met = body.progress.iter().flat_map(|progress| &progress.met);
-    let awaited = met
+    let satisfied = body.progress.iter().flat_map(|progress| &progress.met);
+    let dependencies = satisfied
         .chain(&body.dependencies)
         .map(|dependency| (dependency.first, dependency.last));
     let producers = body
         .made_inputs()
         .iter()
-        .map(|made| (made.producer, made.producer));
-    let all: TaskSet = awaited.chain(producers).collect();
+        .map(|predecessor_outputs| (predecessor_outputs.producer, predecessor_outputs.producer));
+    let all: TaskSet = dependencies.chain(producers).collect();
     all.ranges().rev().take(LISTED_MAX).collect()
 }
 
@@ -141,5 +141,5 @@ fn largest(files: impl Iterator<Item = LoggedFile>, count_max: usize) -> Vec<Log
 /// The maximum number of template inputs that are listed. Small, because every task's line repeats
 /// them.
 const SHARED_FILES_MAX: usize = 4;
-/// The maximum length of the lists of a task's own files and predecessors.
+/// Maximum number of per-task files or predecessor ranges in one list.
 const LISTED_MAX: usize = 1_024;

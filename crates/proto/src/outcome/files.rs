@@ -1,4 +1,5 @@
-//! The files of a result: returned outputs, and files that were discarded with the sandbox.
+//! The files that an attempt's result lists: returned outputs, and files that were discarded with
+//! the sandbox.
 
 use crate::path::{HERE, RelPath};
 use crate::task::{FileAttributes, FileRef, InputFile, InputKind, OutputLocation};
@@ -23,8 +24,8 @@ pub struct ReturnedFile {
     /// inputs. The user already has the file; the master keeps it for tasks that read the
     /// directory.
     pub is_unchanged: bool,
-    /// The file's number in the template's `direct_dir`, if it is there instead of in a store. A
-    /// direct output always has attributes.
+    /// Set if the file was written to the template's `direct_dir` instead of a store. The value is
+    /// its file number there. These outputs always have attributes.
     pub direct_number: Option<std::num::NonZeroU64>,
 }
 
@@ -57,7 +58,7 @@ pub enum DropReason {
 }
 
 impl ReturnedFile {
-    /// Creates a single file that a task has written, without attributes and not executable.
+    /// Describes a single non-executable output file without attributes.
     pub fn new(name: RelPath, file: FileRef, location: OutputLocation) -> Self {
         Self {
             name,
@@ -71,7 +72,7 @@ impl ReturnedFile {
         }
     }
 
-    /// Creates an archive of what a task has written.
+    /// Describes an archive of output files.
     pub fn archive(name: RelPath, file: FileRef) -> Self {
         let packing = Packing::Archive;
         Self {

@@ -4,10 +4,9 @@ use std::fmt;
 
 use crate::path::RelPath;
 
-/// A hard limit of the worker that is lower than the user's.
+/// A hard limit that is lower on the worker than in the user's shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LowerLimit {
-    /// What is limited.
     pub kind: ProcessLimit,
     /// The limit at the worker, in the unit of its kind.
     pub value: u64,

@@ -1,4 +1,8 @@
-//! The lines of `muster explain`: the history and the state of a task, and the locations of a file.
+//! The lines that `muster explain` prints: a task's history and current state, and a file's
+//! locations.
+//!
+//! A child is a worker or foreman that is connected to the master. A task is leased ahead if a site
+//! receives it before its predecessors have finished.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,30 +13,32 @@ use crate::text::explanation_text::describe_loss;
 use crate::wire::JobEnd;
 use crate::{AttemptNo, Peer, Resources, Span, TaskId};
 
-/// A line about a task or a file. New variants go to the end.
+/// A line about a task or a file. Append new variants, because their order is part of the wire
+/// format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Explanation {
     /// The current `state` of `task`. Always the last line.
     State { task: TaskId, state: CurrentState },
-    /// An `event` in the task's history. The event's child is `None` if it has left.
+    /// An `event` in the task's history. The event's child is `None` if it is no longer known.
     Event {
         age: Span,
         event: TaskEvent<Option<Peer>>,
     },
-    /// The history lacks its first `count` events.
+    /// The first `count` events were dropped from the history.
     EarlierEvents { count: u64 },
     /// The invited person `name` has submitted the task.
     Submitter { name: String },
-    /// The task is number `row`, from 1, of a submit of `tasks` that begins with `first`.
+    /// The task's position (`row`, from 1) in a submit that has `tasks` tasks and begins with
+    /// `first`.
     Submit {
         row: u64,
         tasks: u64,
         first: TaskId,
         age: Span,
     },
-    /// The task gets different `resources` than it requested. If `is_raised`, one of its own
-    /// attempts needed more; otherwise they follow the usage of its category.
+    /// The task gets different `resources` than it requested. If `is_raised`, an earlier attempt
+    /// needed more. Otherwise the amount is based on what other tasks in its category used.
     Allocation {
         resources: Resources,
         is_raised: bool,
@@ -45,7 +51,7 @@ pub enum Explanation {
     },
     /// The task has produced or read an output that exists in two versions.
     MixedInput(MixedInput),
-    /// A file at the master: the number of tasks, templates and results that refer to it.
+    /// A file at the master. `references` counts the tasks, templates and results that refer to it.
     FileAtMaster { references: u64, keeper: FileKeeper },
     /// A file at `foreman`, or at the sender if `foreman` is `None`. `cached` is `None` if the
     /// cache does not know the file.
@@ -53,13 +59,13 @@ pub enum Explanation {
         foreman: Option<Peer>,
         cached: Option<FileInCache>,
     },
-    /// A note, such as that a foreman has not answered.
+    /// A status note, for example that a foreman has not answered.
     Note(Note),
 }
 
-/// Where a task is, or why it waits. New variants go to the end.
+/// Where a task is, or why it waits. New variants must be appended.
 ///
-/// A `child` is none if it has left.
+/// A `child` field is `None` if that child has left.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CurrentState {
@@ -78,8 +84,7 @@ pub enum CurrentState {
         child: Option<Peer>,
         predecessor: TaskId,
     },
-    /// The task has run at `child`, and the master still lacks this number of `files` of its
-    /// result.
+    /// The task has run at `child`, and the master has yet to download `files` result files.
     Arriving {
         child: Option<Peer>,
         files: u64,
@@ -98,8 +103,8 @@ pub enum CurrentState {
     Storing(crate::task::DataPlace, Option<crate::wire::WriteFailure>),
 }
 
-/// The events of a task at its master. `Child` names a worker or foreman. New variants go to the
-/// end.
+/// An event in a task's history. `Child` identifies a worker or foreman. New variants must be
+/// appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskEvent<Child> {
@@ -109,13 +114,13 @@ pub enum TaskEvent<Child> {
     SubmittedAgain(TaskId),
     /// An attempt was leased to a child.
     Leased(AttemptNo, Child),
-    /// An attempt was leased to the site of the task's open predecessors.
+    /// An attempt was leased to the site that holds the task's unfinished predecessors.
     LeasedAhead(AttemptNo, Child),
     /// An attempt used a predecessor's result that the master did not accept.
     Discarded(AttemptNo),
     /// A speculative copy of a slow attempt runs at this child.
     SpeculativeRun(AttemptNo, Child),
-    /// The master adopted an attempt that a child's inventory listed.
+    /// A reconnecting child reported that it holds this attempt, and the master adopted it.
     Adopted(AttemptNo, Child),
     /// An attempt ended without an outcome.
     Lost(AttemptNo, Loss),
@@ -234,7 +239,8 @@ impl Sentence<Explanation> {
         Some((*task, wait))
     }
 
-    /// Whether this line gives the state of a task that may wait for more than the next free slot.
+    /// Returns whether this is a state line for a task that may be blocked by more than a busy
+    /// slot.
     pub fn may_wait(&self) -> bool {
         match self {
             Sentence::Typed(line) => {
@@ -249,7 +255,8 @@ impl Sentence<Explanation> {
         matches!(self, Sentence::Typed(line) if matches!(&**line, Explanation::State { state: CurrentState::Leased { .. }, .. }))
     }
 
-    /// Whether this line says that no worker accepts a call, and has no notes from pools.
+    /// Returns whether this line says that no worker accepts a function-call task, with no further
+    /// explanation from a worker pool.
     pub fn is_refused_call(&self) -> bool {
         if let Sentence::Text(text) = self {
             return sentences::is_refused_call(text);
@@ -264,7 +271,7 @@ impl Sentence<Explanation> {
         })
     }
 
-    /// Returns the cause in words, if this line says that an attempt was lost.
+    /// Returns a description of the cause, if this line reports a lost attempt.
     pub fn loss_text(&self) -> Option<&str> {
         if let Sentence::Text(text) = self {
             return sentences::loss_in(text);
@@ -324,26 +331,26 @@ impl<Child> TaskEvent<Child> {
     }
 
     /// Converts the event's child, if it has one.
-    pub fn map_child<Other>(self, rename: impl FnOnce(Child) -> Other) -> TaskEvent<Other> {
+    pub fn map_child<Other>(self, convert: impl FnOnce(Child) -> Other) -> TaskEvent<Other> {
         match self {
-            TaskEvent::Leased(no, child) => TaskEvent::Leased(no, rename(child)),
-            TaskEvent::LeasedAhead(no, child) => TaskEvent::LeasedAhead(no, rename(child)),
-            TaskEvent::SpeculativeRun(no, child) => TaskEvent::SpeculativeRun(no, rename(child)),
-            TaskEvent::Adopted(no, child) => TaskEvent::Adopted(no, rename(child)),
-            TaskEvent::Moved(no, child, failure) => TaskEvent::Moved(no, rename(child), failure),
-            TaskEvent::JobEnded(no, job) => TaskEvent::JobEnded(no, job),
+            TaskEvent::Leased(attempt, child) => TaskEvent::Leased(attempt, convert(child)),
+            TaskEvent::LeasedAhead(attempt, child) => TaskEvent::LeasedAhead(attempt, convert(child)),
+            TaskEvent::SpeculativeRun(attempt, child) => TaskEvent::SpeculativeRun(attempt, convert(child)),
+            TaskEvent::Adopted(attempt, child) => TaskEvent::Adopted(attempt, convert(child)),
+            TaskEvent::Moved(attempt, child, failure) => TaskEvent::Moved(attempt, convert(child), failure),
+            TaskEvent::JobEnded(attempt, job) => TaskEvent::JobEnded(attempt, job),
             TaskEvent::Submitted => TaskEvent::Submitted,
             TaskEvent::SubmittedAgain(task) => TaskEvent::SubmittedAgain(task),
-            TaskEvent::Discarded(no) => TaskEvent::Discarded(no),
-            TaskEvent::Lost(no, loss) => TaskEvent::Lost(no, loss),
-            TaskEvent::Returned(no) => TaskEvent::Returned(no),
-            TaskEvent::Retried(no) => TaskEvent::Retried(no),
-            TaskEvent::NeedsMore(no, resource) => TaskEvent::NeedsMore(no, resource),
-            TaskEvent::NeedsProcessor(no, level) => TaskEvent::NeedsProcessor(no, level),
-            TaskEvent::Interrupted(no) => TaskEvent::Interrupted(no),
-            TaskEvent::SavedNothing(no) => TaskEvent::SavedNothing(no),
-            TaskEvent::Overtaken(no) => TaskEvent::Overtaken(no),
-            TaskEvent::Arriving(no) => TaskEvent::Arriving(no),
+            TaskEvent::Discarded(attempt) => TaskEvent::Discarded(attempt),
+            TaskEvent::Lost(attempt, loss) => TaskEvent::Lost(attempt, loss),
+            TaskEvent::Returned(attempt) => TaskEvent::Returned(attempt),
+            TaskEvent::Retried(attempt) => TaskEvent::Retried(attempt),
+            TaskEvent::NeedsMore(attempt, resource) => TaskEvent::NeedsMore(attempt, resource),
+            TaskEvent::NeedsProcessor(attempt, level) => TaskEvent::NeedsProcessor(attempt, level),
+            TaskEvent::Interrupted(attempt) => TaskEvent::Interrupted(attempt),
+            TaskEvent::SavedNothing(attempt) => TaskEvent::SavedNothing(attempt),
+            TaskEvent::Overtaken(attempt) => TaskEvent::Overtaken(attempt),
+            TaskEvent::Arriving(attempt) => TaskEvent::Arriving(attempt),
             TaskEvent::Succeeded(wall) => TaskEvent::Succeeded(wall),
             TaskEvent::Ended(end) => TaskEvent::Ended(end),
             TaskEvent::Cancelled => TaskEvent::Cancelled,

@@ -1,4 +1,7 @@
 //! The notes and warnings in status replies, worker lists and pool reports.
+//!
+//! A child is a worker or foreman below the sender. A pool starts workers as batch jobs or over
+//! ssh. An in-place task runs in the user's own directory instead of a sandbox.
 
 use std::mem::discriminant;
 
@@ -20,21 +23,21 @@ pub struct Note {
     pub kind: NoteKind,
 }
 
-/// What a [`Note`] says. New variants go to the end.
+/// What a [`Note`] says. Append new variants, because their order is part of the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NoteKind {
-    /// The process has restarted, and waits for the inventories of its children.
+    /// The process has restarted, and waits for its children to report which tasks they hold.
     Restarted(Restart),
     /// The link to `child` is lost. Its `tasks` are reassigned after `wait`.
     ChildSilent { child: Peer, tasks: u32, wait: Span },
-    /// `child` gets no task for `wait`.
+    /// `child` is quarantined, and receives no tasks until `wait` has passed.
     Quarantined {
         child: Peer,
         wait: Span,
         cause: QuarantineCause,
     },
-    /// A list lacks `count` of its `items`.
+    /// A list was truncated by `count` items.
     Omitted { count: u64, items: OmittedItems },
     /// `foreman` has not answered the request in time.
     NoAnswer { foreman: Peer },
@@ -54,11 +57,11 @@ pub enum NoteKind {
     MixedInput(MixedInput),
     /// A user has drained the host, worker or site `name`.
     Drained { name: String },
-    /// The counted resources of the project.
+    /// The usage of project-wide counted resources, such as licences.
     ProjectResources { used: Counted, total: Counted },
     /// Tasks need more of a counted resource than the project has.
     ProjectHasTooFew { needed: Counted, total: Counted },
-    /// `pools` of `site` start no workers.
+    /// These `pools` at `site` are not starting workers.
     PoolsIdle { site: String, pools: Vec<IdlePool> },
     /// The site of `foreman` does not serve the submitter of waiting tasks.
     SubmitterExcluded { foreman: String },
@@ -102,17 +105,17 @@ pub enum NoteKind {
     RunningEstimated,
     /// Tasks of one kind fail immediately at a host or site, and are no longer sent there.
     HostFails(HostFailure),
-    /// `task` has used up a whole `job` without a new checkpoint. An in-place task continues
-    /// anyway.
+    /// `task` ran for an entire batch `job` without saving a new checkpoint. An in-place task
+    /// continues anyway.
     OutlastsJob {
         task: TaskId,
         job: JobEnd,
         is_in_place: bool,
     },
-    /// The slots of this number of `workers` keep copies of inputs.
+    /// The number of workers whose slots keep copies of input files, and the size of those copies.
     SlotCopies { workers: u64, bytes: u64 },
-    /// Registered `sites` have no link to a master at these `addresses`. The catalog sees the master
-    /// from `translated`, if a router changes its address.
+    /// Registered `sites` have not connected to the master at `addresses`. If the master is behind
+    /// NAT, `translated` is the address that the catalog sees.
     NotReached {
         sites: Vec<String>,
         addresses: Vec<String>,
@@ -120,8 +123,8 @@ pub enum NoteKind {
     },
     /// A site has lost its link to the master.
     SiteLost { site: String },
-    /// The rules of these `sites` exclude the project. `has_other_sites` says whether anything else
-    /// is linked to its master.
+    /// The rules at these `sites` exclude the project. `has_other_sites` says whether the master
+    /// has any other child.
     ExcludedBySites {
         sites: Vec<String>,
         has_other_sites: bool,
@@ -138,7 +141,7 @@ pub enum NoteKind {
         reason: String,
         needs_login: bool,
     },
-    /// A `disk` of the sender, or of its `worker`, does not answer.
+    /// A `disk` is not responding. It belongs to `worker`, or to the sender if `worker` is `None`.
     DiskStalled {
         worker: Option<Peer>,
         disk: crate::space::StalledDisk,
@@ -151,13 +154,14 @@ pub enum NoteKind {
     QuorumLost,
     /// The master's standby does not answer.
     StandbySilent(crate::wire::StandbyStatus),
-    /// Attempts have `used` at least nine tenths of a `budget` of the site.
+    /// Tasks have `used` at least 90 % of one of the site's budgets.
     BudgetLow {
         budget: crate::usage::Budget,
         used: Span,
         contact: Option<String>,
     },
-    /// All running `tasks` wait for tasks of the same project, which get no slot.
+    /// A deadlock: all running `tasks` wait for subtasks in the same project, which cannot get a
+    /// slot.
     SubtasksStarved { tasks: u64, first: TaskId },
     /// The master has cancelled `task` and the other tasks of its command, because of `--max-fails`.
     TooManyFailures { tolerated: u64, task: TaskId },
@@ -178,7 +182,7 @@ pub struct HostFailure {
     pub message: String,
 }
 
-/// The children whose inventories a restarted process waits for.
+/// The children that have not yet reported to a restarted process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restart {
     /// The first missing child; `None` if all have reported.
@@ -209,13 +213,13 @@ pub enum OmittedItems {
     QuarantinedChildren,
     /// Foremen that have not answered.
     SilentForemen,
-    /// Notes of foremen.
+    /// Notes from foremen.
     SiteNotes,
     /// Notes about links.
     LinkNotes,
-    /// Sites of a status.
+    /// Sites in a status reply.
     Sites,
-    /// Links of a status.
+    /// Links in a status reply.
     Links,
 }
 
@@ -234,7 +238,7 @@ impl From<NoteKind> for Sentence<Note> {
 }
 
 impl Sentence<Note> {
-    /// Returns this note in the form in which the parent of `foreman` forwards it.
+    /// Attributes this note to `foreman`, so that the foreman's parent can forward it.
     #[must_use]
     pub fn relayed_from(self, foreman: &Peer) -> Sentence<Note> {
         match self {
@@ -292,7 +296,7 @@ impl Sentence<Note> {
     /// change over time.
     pub fn is_like(&self, other: &Sentence<Note>) -> bool {
         match (self.typed(), other.typed()) {
-            (Some(one), Some(other)) => one.origin == other.origin && one.kind.is_like(&other.kind),
+            (Some(this), Some(other)) => this.origin == other.origin && this.kind.is_like(&other.kind),
             _ => sentences::are_alike(&self.to_string(), &other.to_string()),
         }
     }
@@ -303,7 +307,7 @@ impl Sentence<Note> {
     reason = "each method picks a few of many kinds"
 )]
 impl NoteKind {
-    /// Returns the note that a list lacks `count` items, if it lacks any.
+    /// Returns an `Omitted` note, or `None` if `count` is 0.
     pub fn omitted(count: usize, items: OmittedItems) -> Option<NoteKind> {
         let count = count as u64;
         (count > 0).then_some(NoteKind::Omitted { count, items })
@@ -360,7 +364,7 @@ impl NoteKind {
                     disk: other_disk, ..
                 },
             ) => disk.dir == other_disk.dir && self.peer() == other.peer(),
-            (NoteKind::JobsPending(one), NoteKind::JobsPending(other)) => one.pool == other.pool,
+            (NoteKind::JobsPending(this), NoteKind::JobsPending(other)) => this.pool == other.pool,
             (
                 NoteKind::BudgetLow { budget, .. },
                 NoteKind::BudgetLow {

@@ -1,11 +1,12 @@
-//! The one list of problems that all views show: the notes on which a person should act.
+//! Decides which status notes are problems that need a person's attention, and suggests remedies.
+//! All status displays use this classification.
 
 use std::fmt;
 
 use super::{Note, NoteKind, Sentence};
 use crate::wire::{StandbyState, StatusReply};
 
-/// A note on which a person should act.
+/// A status note that needs a person's attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Problem<'a> {
     pub kind: ProblemKind,
@@ -20,7 +21,7 @@ pub struct ProblemKind {
     pub name: &'static str,
     /// Whether something is broken, which makes `muster net check` fail.
     pub is_fault: bool,
-    /// What to do, unless the note says that itself.
+    /// What to do about the problem. `None` if the note's own text already says so.
     remedy: Option<&'static str>,
 }
 
@@ -39,7 +40,8 @@ impl StatusReply {
         self.notes.iter().filter_map(Sentence::problem)
     }
 
-    /// Whether tasks can currently finish. If not, no view predicts an end.
+    /// Returns whether tasks can currently finish. If not, status displays show no estimated
+    /// completion time.
     pub fn can_progress(&self) -> bool {
         let halts_master = |note: &Note| {
             note.origin.is_none()
@@ -74,7 +76,7 @@ impl Sentence<Note> {
         })
     }
 
-    /// Returns the text that views show, which includes the remedy of a problem.
+    /// Returns the note's text, followed by the remedy if the note is a problem.
     pub fn with_remedy(&self) -> String {
         self.problem()
             .map_or_else(|| self.to_string(), |problem| problem.to_string())

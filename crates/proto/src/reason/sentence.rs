@@ -1,4 +1,5 @@
-//! A message with both readable text and a typed value, and its wire format.
+//! A message that is sent both as readable text and as a typed value, so that peers which do not
+//! know the type can still print it.
 
 use std::fmt::{self, Display};
 
@@ -10,8 +11,8 @@ use crate::tagged;
 
 /// A human-readable line, with its typed value if this release knows the type.
 ///
-/// A sentence serializes as its text, which is all that released peers read. The frame carries the
-/// typed values of a list of sentences in a tagged field: see [`Kinds`].
+/// A sentence serializes as its text, which is all that older peers read. The frame carries the
+/// typed values separately, in an optional field: see [`Kinds`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sentence<T> {
     /// A typed value, whose `Display` output is the text.
@@ -38,14 +39,15 @@ impl<T> Sentence<T> {
         }
     }
 
-    /// Returns a text as one line of at most [`EXPLAINED_BYTES_MAX`] bytes.
+    /// Creates a plain-text sentence, truncated to one line of at most [`EXPLAINED_BYTES_MAX`]
+    /// bytes.
     pub fn cut_text(text: &str) -> Sentence<T> {
         Sentence::Text(cut_line(text))
     }
 }
 
 impl<T: Display> Sentence<T> {
-    /// Returns the text that a peer gets.
+    /// Returns the text as it is sent to peers.
     pub fn to_sent_text(&self) -> String {
         match self {
             Sentence::Typed(kind) => cut_line(&kind.to_string()),
@@ -53,7 +55,7 @@ impl<T: Display> Sentence<T> {
         }
     }
 
-    /// Replaces the typed value with the text that a peer gets.
+    /// Discards the typed value, and keeps only the text that is sent to peers.
     pub(crate) fn reduce_to_text(&mut self) {
         *self = Sentence::Text(self.to_sent_text());
     }
@@ -111,9 +113,9 @@ impl<'de, T> Deserialize<'de> for Sentence<T> {
     }
 }
 
-/// An element of a list on the wire that has one sentence.
+/// A list element in a frame that contains one sentence.
 pub trait HasSentence {
-    /// The type of the sentence.
+    /// The sentence's typed value.
     type Kind: Display + Serialize + DeserializeOwned;
 
     fn sentence(&self) -> &Sentence<Self::Kind>;

@@ -1,4 +1,7 @@
-//! Why an open task does not run.
+//! The reasons why an unfinished task is not running.
+//!
+//! A child is a worker or foreman that is connected to the master. A pool starts workers as batch
+//! jobs or over ssh. Counted resources are named quantities such as licences.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,25 +9,27 @@ use super::Restart;
 use crate::counted::Counted;
 use crate::{Capabilities, RelPath, Resources, Span, TaskId};
 
-/// The reason why a task waits at its master, and why pools do not help.
+/// Why a task waits at its master, and why no pool starts a worker for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wait {
     pub cause: WaitCause,
-    /// The text of the notes from pools that start no worker for the task. The status has the typed
-    /// notes.
+    /// Messages from the pools that start no worker for the task. The status reply has the same
+    /// notes as typed values.
     pub pool_notes: Vec<String>,
 }
 
-/// The reason why a task waits at its master. New variants go to the end.
+/// Why a task waits at its master. Append new variants, because their order is part of the wire
+/// format.
 ///
-/// `is_call` says that the task is a call, which workers also refuse if they cannot run its server.
+/// `is_call` is set for function-call tasks. A worker also refuses those if it cannot run the
+/// server program that executes the calls.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WaitCause {
-    /// The master knows no reason. This is a bug, except in the middle of an event loop iteration
-    /// (M14).
+    /// The master knows no reason. Every waiting task must have one (guarantee M14), so this is a
+    /// bug except in the middle of an event loop iteration.
     Unknown,
-    /// The task depends on `task`, which is open.
+    /// The task depends on `task`, which has not finished.
     Predecessor { task: TaskId },
     /// `input` was lost and is being recomputed.
     InputRecomputed { input: RelPath },
@@ -34,13 +39,15 @@ pub enum WaitCause {
     Restart(Restart),
     /// The task asked to continue without saving a new checkpoint.
     CheckpointUnchanged,
-    /// Workers were lost while running the task, and another task with that history is running.
+    /// Workers were lost while running this task, so it is held back while another task that has
+    /// lost workers is running.
     HeldBack,
     /// No child is connected.
     NoChild,
     /// The connected children offer no slots.
     NoSlots,
-    /// No worker has `request`. `nearest` lacks the fewest kinds of resource.
+    /// No worker is large enough for `request`. `nearest` is the worker that falls short in the
+    /// fewest resources.
     NothingFits {
         request: Resources,
         nearest: Option<Resources>,
@@ -49,13 +56,13 @@ pub enum WaitCause {
     NoCountedResources { needed: Counted },
     /// The project has fewer counted resources than are `needed`.
     ProjectHasTooFew { needed: Counted, total: Counted },
-    /// Other tasks have the `needed` resources of the project, or get them first.
+    /// The `needed` project-wide resources are in use, or go to other tasks first.
     ProjectResourcesInUse {
         needed: Counted,
         used: Counted,
         total: Counted,
     },
-    /// The children that the task fits lack the `missing` capabilities.
+    /// Every child that is large enough runs an older release without the `missing` capabilities.
     EarlierRelease { missing: Capabilities },
     /// No worker can access the directory in which the task runs.
     NoDirectory,
@@ -84,27 +91,27 @@ pub enum WaitCause {
     NoDiskSpace { bytes: u64 },
     /// The task excludes these `names`, and no other child accepts it.
     Excluded { names: Vec<String> },
-    /// Similar tasks fail immediately at the children that the task fits. One child is retried
+    /// Similar tasks fail immediately on every child that is large enough. One child is tried again
     /// after `wait`.
     HostsFail { wait: Span },
-    /// The task has used up a whole batch `job`, and no worker has a larger one.
+    /// The task has exhausted an entire batch `job`, and no worker runs in a larger job.
     NoLargerJob { job: crate::wire::JobEnd },
-    /// Like `Behind`, if some of the tasks `ahead` have a higher priority or another submitter.
+    /// Like `Behind`, but some of the tasks `ahead` have a higher priority or another submitter.
     BehindOthers { ahead: TasksAhead },
     /// Only a slow site has a free slot, and the other sites are expected to finish the task sooner.
     FasterSite,
-    /// A user holds the task.
+    /// A user has put the task on hold.
     Held,
 }
 
-/// The queued tasks of a project that are served before a task, by the reason.
+/// The number of queued tasks ahead of a task, broken down by why they come first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TasksAhead {
     /// The tasks with a higher priority.
     pub higher_priority: u64,
-    /// The earlier tasks of the same person and priority.
+    /// Earlier tasks with the same submitter and priority.
     pub earlier: u64,
-    /// The tasks of other people at the same priority, with which the task's submitter takes turns.
+    /// Other submitters' tasks with the same priority. Submitters take turns.
     pub of_other_people: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The options of a task that can change after its submit.
+//! The task options that can be changed after submission, for example with `muster update`.
 
 use serde::{Deserialize, Serialize};
 
@@ -41,10 +41,11 @@ tagged_fields!(TaskChanges {
     ignorable: [],
 });
 
-/// The value of `--max-fails`. When more tasks of a command have failed, the master cancels the rest.
+/// The `--max-fails` limit. Once more than `tolerated` of a command's tasks have failed, the master
+/// cancels the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FailureLimit {
-    /// A random number that identifies the command. Its tasks may have many templates.
+    /// A random id for the submitting command, whose tasks may use many templates.
     pub command: u64,
     /// The number of failures that do not stop the command.
     pub tolerated: u64,
@@ -73,7 +74,8 @@ impl TaskChanges {
         }
     }
 
-    /// Returns a template with these changes, which remembers the options that it was submitted with.
+    /// Returns `template` with these changes applied. The first update saves the original options
+    /// in `submitted_options`.
     pub fn update(&self, template: &Template) -> Template {
         let mut changed = self.applied_to(template);
         if changed != *template {
@@ -84,38 +86,38 @@ impl TaskChanges {
         changed
     }
 
-    /// Returns a template whose tasks were submitted again with these options.
+    /// Returns `template` as updated by a repeated submit with these options.
     ///
     /// Only the options that differ from the previous submit apply. For example, a plain `--resume`
     /// does not undo `muster update --memory 8G`.
     pub fn resubmit(&self, template: &Template) -> Template {
-        let before = template
+        let previous = template
             .submitted_options
             .as_deref()
             .cloned()
             .unwrap_or_else(|| TaskChanges::of(template));
-        let differences = self.clone().without(&before);
+        let differences = self.clone().without(&previous);
         let mut changed = differences.applied_to(template);
         if differences != TaskChanges::default() {
             changed.submitted_options = Some(Box::new(TaskChanges::of(
-                &self.applied_to(&before.applied_to(template)),
+                &self.applied_to(&previous.applied_to(template)),
             )));
         }
         changed
     }
 
-    fn without(mut self, same: &TaskChanges) -> TaskChanges {
-        clear_if_equal(&mut self.cores_milli, same.cores_milli.as_ref());
-        clear_if_equal(&mut self.memory_bytes, same.memory_bytes.as_ref());
-        clear_if_equal(&mut self.disk_bytes, same.disk_bytes.as_ref());
-        clear_if_equal(&mut self.gpus, same.gpus.as_ref());
-        clear_if_equal(&mut self.counted, same.counted.as_ref());
-        clear_if_equal(&mut self.time_limit, same.time_limit.as_ref());
-        clear_if_equal(&mut self.priority, same.priority.as_ref());
-        clear_if_equal(&mut self.retries, same.retries.as_ref());
-        clear_if_equal(&mut self.excluded, same.excluded.as_ref());
-        clear_if_equal(&mut self.running_max, same.running_max.as_ref());
-        clear_if_equal(&mut self.failure_limit, same.failure_limit.as_ref());
+    fn without(mut self, previous: &TaskChanges) -> TaskChanges {
+        clear_if_equal(&mut self.cores_milli, previous.cores_milli.as_ref());
+        clear_if_equal(&mut self.memory_bytes, previous.memory_bytes.as_ref());
+        clear_if_equal(&mut self.disk_bytes, previous.disk_bytes.as_ref());
+        clear_if_equal(&mut self.gpus, previous.gpus.as_ref());
+        clear_if_equal(&mut self.counted, previous.counted.as_ref());
+        clear_if_equal(&mut self.time_limit, previous.time_limit.as_ref());
+        clear_if_equal(&mut self.priority, previous.priority.as_ref());
+        clear_if_equal(&mut self.retries, previous.retries.as_ref());
+        clear_if_equal(&mut self.excluded, previous.excluded.as_ref());
+        clear_if_equal(&mut self.running_max, previous.running_max.as_ref());
+        clear_if_equal(&mut self.failure_limit, previous.failure_limit.as_ref());
         self
     }
 

@@ -1,4 +1,5 @@
-//! Outputs that go to a site's storage, and not to the master.
+//! Destinations for outputs that are written to site storage instead of being sent to the master.
+//! Site storage is a named directory or bucket that a site makes available.
 
 use std::fmt;
 
@@ -9,7 +10,7 @@ use crate::outcome::{ReturnedFile, RunResult};
 use crate::peer::is_name;
 use crate::{HERE, RelPath, os_text};
 
-/// A path in the data that a site offers: `SITE:NAME/PATH`.
+/// A path in site storage, written as `SITE:NAME/PATH`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DataPlace {
     pub site: String,
@@ -18,7 +19,7 @@ pub struct DataPlace {
 }
 
 impl DataPlace {
-    /// The last part of a path that stands for all files of its directory.
+    /// A final path component that means all files in the directory.
     pub const ALL_BELOW: &str = "*";
 
     /// Parses the location of an input. A directory may end in `/` or `/*`.
@@ -30,7 +31,7 @@ impl DataPlace {
         )
     }
 
-    /// Reads `SITE:NAME/PATH`; none if the text has another form.
+    /// Parses `SITE:NAME/PATH`. Returns `None` if the text is not a valid storage path.
     pub fn parse(text: &str) -> Option<DataPlace> {
         let (site, path) = text.split_once(':')?;
         let (site, path) = (site.to_owned(), RelPath::new(path).ok()?);
@@ -73,7 +74,8 @@ impl fmt::Display for DataPlace {
 /// The path in site storage to which an output is written before its task is done.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SiteDestination {
-    /// The name of the file or directory in the sandbox. The task declares it as a site output.
+    /// The file or directory in the sandbox. The task also declares it as an output that stays at
+    /// the site.
     pub name: RelPath,
     pub place: DataPlace,
 }
@@ -83,9 +85,9 @@ impl SiteDestination {
     /// with `None` if that path is too long or invalid.
     pub fn files_of<'a>(
         &'a self,
-        ran: &'a RunResult,
+        result: &'a RunResult,
     ) -> impl Iterator<Item = (&'a ReturnedFile, Option<DataPlace>)> {
-        let files = ran.outputs.iter().filter(|output| self.covers(output));
+        let files = result.outputs.iter().filter(|output| self.covers(output));
         files.map(|file| {
             let (site, path) = (
                 self.place.site.clone(),
@@ -105,23 +107,23 @@ impl SiteDestination {
     }
 
     /// Returns an upper bound on the encoded size of a list in bytes.
-    pub fn weight_of(all: &[SiteDestination]) -> usize {
-        let names = |destination: &Self| {
+    pub fn weight_of(destinations: &[SiteDestination]) -> usize {
+        let name_bytes = |destination: &Self| {
             destination.name.as_str().len()
                 + destination.place.site.len()
                 + destination.place.path.as_str().len()
         };
-        all.iter().map(|destination| names(destination) + 16).sum()
+        destinations.iter().map(|destination| name_bytes(destination) + 16).sum()
     }
 
-    pub(crate) fn are_within(all: &[SiteDestination]) -> bool {
-        Self::weight_of(all) <= DESTINATIONS_BYTES_MAX
-            && all.iter().all(|destination| destination.place.is_valid())
+    pub(crate) fn are_within(destinations: &[SiteDestination]) -> bool {
+        Self::weight_of(destinations) <= DESTINATIONS_BYTES_MAX
+            && destinations.iter().all(|destination| destination.place.is_valid())
     }
 }
 
 impl RunResult {
-    /// Returns the outputs that were written to sites' storage, each with its place.
+    /// Returns the outputs that were written to site storage, each with its storage path.
     pub fn stored(&self) -> impl Iterator<Item = (&ReturnedFile, DataPlace)> {
         let files = self
             .stored_at

@@ -2,7 +2,8 @@
 //! file stores.
 //!
 //! The command copies an input into the template's `direct_dir`, and the worker moves that copy
-//! into the sandbox. An output goes the other way. No parent fetches, hashes or keeps such a file.
+//! into the sandbox. Outputs take the reverse path. Masters and foremen never fetch, hash or store
+//! these files.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::FileAttributes;
 use crate::RelPath;
 
-/// An input that one task reads.
+/// An input that is passed to a single task through `direct_dir`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectInput {
     /// The path in the sandbox.

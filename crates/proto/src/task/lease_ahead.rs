@@ -1,8 +1,10 @@
-//! Leases of tasks whose predecessors are open (F8).
+//! Leasing ahead: sending a task to a site before its predecessors have finished, so that the site
+//! can continue a chain of tasks without the master (guarantee F8).
 //!
 //! A foreman starts the task with the predecessors' results from its own site, but the master may
 //! have accepted different results. Both compute a checksum of the results that they used, and the
-//! task's result is accepted only if the checksums match (M10).
+//! task's result is accepted only if the checksums match. A recorded result therefore always
+//! derives from the recorded outputs of its predecessors (guarantee M10).
 
 use serde::{Deserialize, Serialize};
 
@@ -18,8 +20,8 @@ pub struct LeaseAhead {
     pub attempt_no: AttemptNo,
     /// The predecessors whose results are missing.
     pub awaited: Vec<TaskId>,
-    /// The checksum of the results that have arrived from predecessors that were open at the first
-    /// lease ahead.
+    /// The checksum of the predecessors' results so far. Covers only predecessors that were
+    /// unfinished when the task was first leased ahead.
     pub basis: Basis,
 }
 
@@ -37,23 +39,24 @@ impl LeaseAhead {
     /// predecessor ended without running.
     pub fn follow(&mut self, task: TaskId, run: Option<(AttemptNo, &RunResult)>) {
         self.awaited.retain(|awaited| *awaited != task);
-        let run = run.map_or(0, |(attempt_no, ran)| checksum(attempt_no, ran));
+        let run = run.map_or(0, |(attempt_no, result)| checksum(attempt_no, result));
         self.basis.0 = self.basis.0.wrapping_add(mix(mix(task.0) ^ run));
     }
 }
 
-/// Identifies a run. Includes the worker, because a speculative run has the same attempt number.
-fn checksum(attempt_no: AttemptNo, ran: &RunResult) -> u64 {
-    let add = |sum: u64, bytes: &[u8]| {
+/// Hashes an attempt and its outputs. Includes the worker's name, because a speculative copy has
+/// the same attempt number.
+fn checksum(attempt_no: AttemptNo, result: &RunResult) -> u64 {
+    let hash_bytes = |sum: u64, bytes: &[u8]| {
         let start = mix(sum ^ bytes.len() as u64);
         bytes
             .iter()
             .fold(start, |sum, byte| mix(sum ^ u64::from(*byte)))
     };
     let attempt = u64::from(attempt_no.epoch.0) << 32 | u64::from(attempt_no.n);
-    let run = add(mix(attempt) ^ ran.basis.0, ran.worker.as_bytes());
-    ran.outputs.iter().fold(run, |sum, output| {
-        let name = add(sum, output.name.as_str().as_bytes());
-        add(name, &output.file.digest.0)
+    let attempt_hash = hash_bytes(mix(attempt) ^ result.basis.0, result.worker.as_bytes());
+    result.outputs.iter().fold(attempt_hash, |sum, output| {
+        let name_hash = hash_bytes(sum, output.name.as_str().as_bytes());
+        hash_bytes(name_hash, &output.file.digest.0)
     })
 }

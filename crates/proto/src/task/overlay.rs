@@ -1,4 +1,4 @@
-//! Outputs of an earlier step that are laid over a task's input directory.
+//! Overlays, which merge a predecessor's outputs into a task's input directory.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,8 +7,9 @@ use crate::outcome::{Failure, ReturnedFile};
 use crate::path::HERE;
 use crate::{RelPath, TaskId};
 
-/// Passes whatever a predecessor has written, if the names are unknown at submission, for example
-/// with `--output .`. The files replace old copies, and the directory's other files stay.
+/// A dependency on whatever files a predecessor writes. Used when their names are unknown at
+/// submission, for example with `--output .`. The files replace existing copies, and other files in
+/// the directory are kept.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Overlay {
     /// The directory in the predecessor's sandbox, or `.` for all outputs. It need not exist.
@@ -17,8 +18,8 @@ pub struct Overlay {
     pub staging: RelPath,
     /// The directory to which the worker then moves the files, or `.`.
     pub target: RelPath,
-    /// The predecessor's position in its chain. A later step's file replaces an earlier step's
-    /// file, whereas different files of the same step are a conflict.
+    /// The predecessor's position in its chain of tasks. A file from a later step replaces one from
+    /// an earlier step. Two different files with the same name and step are a conflict.
     pub step: u32,
 }
 
@@ -41,13 +42,14 @@ impl Overlay {
         }
     }
 
-    /// Returns one input for each archive of small outputs, and a last input with the other files.
+    /// Converts a predecessor's outputs to inputs: one for each archive of small outputs, and a
+    /// final one with all separate files.
     pub(super) fn to_inputs(
         &self,
         producer: TaskId,
         outputs: &[ReturnedFile],
     ) -> Result<Vec<MadeInput>, Failure> {
-        let part = |files, pack| MadeInput {
+        let make_input = |files, pack| MadeInput {
             producer,
             output: self.output.clone(),
             name: self.staging.clone(),
@@ -55,12 +57,12 @@ impl Overlay {
             pack,
             overlay: Some(Box::new(self.clone())),
         };
-        let (mut parts, mut files) = (Vec::new(), Vec::new());
+        let (mut inputs, mut files) = (Vec::new(), Vec::new());
         for output in outputs.iter().filter(|output| output.is_for_user()) {
             let is_included =
                 self.output.as_str() == HERE || output.name.below(&self.output).is_some();
             if output.is_archive() {
-                parts.push(part(Vec::new(), Some(output.to_input())));
+                inputs.push(make_input(Vec::new(), Some(output.to_input())));
             } else if is_included && output.name.levels_up() == 0 {
                 let too_long = || Failure::InputMissing(output.name.clone());
                 let name = self.staged_name(&output.name).ok_or_else(too_long)?;
@@ -70,11 +72,11 @@ impl Overlay {
                 });
             }
         }
-        parts.push(part(files, None));
-        Ok(parts)
+        inputs.push(make_input(files, None));
+        Ok(inputs)
     }
 
-    /// Returns an upper bound of the bytes on the wire.
+    /// Returns an upper bound on the encoded size in bytes.
     pub(super) fn weight(&self) -> usize {
         self.output.as_str().len() + self.staging.as_str().len() + self.target.as_str().len() + 48
     }

@@ -1,10 +1,13 @@
-//! The data that is added to a task after submission: its predecessors' outputs and its checkpoint.
+//! The data that is added to a task after submission: its predecessors' outputs (called made
+//! inputs) and its checkpoint.
+//!
+//! A periodic stop interrupts a task after its checkpoint interval, so that it saves its state.
 
 use super::{Dependency, DependencyKind, InputFile, InputKind, LeaseAhead, Overlay, files_weight};
 use crate::outcome::{Failure, ReturnedFile, RunResult};
 use crate::{AttemptNo, RelPath, Span, TaskId, tagged_fields};
 
-/// The durable progress of an open task.
+/// The state that an unfinished task has accumulated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskProgress {
     /// Dependencies that are already met. The task waits for them again if the predecessors are
@@ -26,12 +29,13 @@ pub struct TaskProgress {
     /// the foreman.
     pub is_awaited: bool,
     /// The number of times that the task was moved away from a host that could not run it. Not
-    /// recorded.
+    /// journaled.
     pub moves: u8,
-    /// Whether the parent wants to know when the task starts, to measure the link. Not recorded.
+    /// Whether the parent wants to be told when the task starts, so that it can measure the link.
+    /// Not journaled.
     pub reports_start: bool,
-    /// Whether the task uses a resource that only its master counts, so that a site must not restart
-    /// it. Not recorded.
+    /// Whether the task uses a project-wide resource. Only the master tracks those, so a site must
+    /// not restart the task. Not journaled.
     pub is_counted: bool,
 }
 
@@ -76,7 +80,7 @@ tagged_fields!(MadeInput {
 /// A self-contained snapshot of an interrupted task, which replaces the previous snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The named files, all declared outputs that the task has written, and the inputs that it has changed.
+    /// The declared checkpoint files, the declared outputs written so far, and any modified inputs.
     pub files: Vec<InputFile>,
     /// The number of entries at the end of `files` that a cancelled task does not return.
     pub withheld: u32,
@@ -89,7 +93,8 @@ pub struct Checkpoint {
     pub stderr: Option<InputFile>,
     /// The total run time of the attempts up to this checkpoint. Increases with each checkpoint.
     pub run_time: Span,
-    /// The part of the time limit that periodic stops have carried over. The master sets it.
+    /// The run time before periodic stops, which counts against the task's time limit. Set by the
+    /// master.
     pub charged_time: Span,
     /// The number of consecutive periodic stops that saved nothing. Each doubles the interval.
     pub empty_stops: u8,
@@ -107,15 +112,15 @@ tagged_fields!(Checkpoint {
 impl TaskProgress {
     /// Returns the files of the produced inputs and of the checkpoint.
     pub fn files(&self) -> impl Iterator<Item = &InputFile> {
-        let made = self.made_inputs.iter().flat_map(MadeInput::all_files);
-        made.chain(self.checkpoint.iter().flat_map(Checkpoint::all_files))
+        let made_inputs = self.made_inputs.iter().flat_map(MadeInput::all_files);
+        made_inputs.chain(self.checkpoint.iter().flat_map(Checkpoint::all_files))
     }
 
     /// Returns an upper bound on the encoded size in bytes.
     pub fn weight(&self) -> usize {
         let met = self.met.iter().map(Dependency::weight);
-        let made = self.made_inputs.iter().map(MadeInput::weight);
-        met.chain(made)
+        let made_inputs = self.made_inputs.iter().map(MadeInput::weight);
+        met.chain(made_inputs)
             .chain(self.checkpoint.as_ref().map(Checkpoint::weight))
             .sum::<usize>()
             + self.lease_ahead.as_ref().map_or(0, |_| LeaseAhead::WEIGHT)
@@ -124,8 +129,9 @@ impl TaskProgress {
 }
 
 impl MadeInput {
-    /// Returns the input that `dependency` asks for among the `outputs` of `producer`. There is a
-    /// part for each archive that may hold some of the input, and the last part has the separate files.
+    /// Finds the input that `dependency` asks for in `producer`'s `outputs`. Returns one
+    /// `MadeInput` for each archive that may contain part of the input. The last one also has the
+    /// separate files.
     ///
     /// # Errors
     /// Fails if the producing task did not return the output.
@@ -140,31 +146,32 @@ impl MadeInput {
         let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
             return Ok(Vec::new());
         };
-        // `--input-from 1:T=300` may name one output, as it did before inputs could be renamed.
-        let whole = RelPath::new(&format!("{}={}", output.as_str(), name.as_str())).ok();
-        let whole = whole.filter(|whole| {
-            output != name && outputs.iter().any(|file| file.name.below(whole).is_some())
+        // `--input-from 1:T=300` is ambiguous. If an output is literally named `T=300`, use it
+        // instead of renaming `T` to `300`, as releases without renaming did.
+        let literal_name = RelPath::new(&format!("{}={}", output.as_str(), name.as_str())).ok();
+        let literal_name = literal_name.filter(|literal_name| {
+            output != name && outputs.iter().any(|file| file.name.below(literal_name).is_some())
         });
-        let (output, name) = whole
+        let (output, name) = literal_name
             .as_ref()
-            .map_or((output, name), |whole| (whole, whole));
-        let separate = outputs.iter().filter(|file| !file.is_archive());
-        let separate: Vec<&ReturnedFile> = separate
+            .map_or((output, name), |literal_name| (literal_name, literal_name));
+        let separate_files = outputs.iter().filter(|file| !file.is_archive());
+        let separate_files: Vec<&ReturnedFile> = separate_files
             .filter(|file| file.name.below(output).is_some())
             .collect();
-        let is_file = separate.iter().any(|file| file.name == *output);
+        let is_file = separate_files.iter().any(|file| file.name == *output);
         let mut packs = outputs.iter().filter(|file| file.is_archive() && !is_file);
         let pack = packs.next();
-        let renamed = |file: &&ReturnedFile| {
+        let to_renamed_input = |file: &&ReturnedFile| {
             Some(InputFile {
                 name: file.name.moved(output, name)?,
                 ..file.to_input()
             })
         };
-        let files: Option<Vec<InputFile>> = separate.iter().map(renamed).collect();
+        let files: Option<Vec<InputFile>> = separate_files.iter().map(to_renamed_input).collect();
         let files = files.filter(|files| !files.is_empty() || pack.is_some());
         let files = files.ok_or_else(|| Failure::InputMissing(name.clone()))?;
-        let part = |files, pack: Option<&ReturnedFile>| MadeInput {
+        let make_input = |files, pack: Option<&ReturnedFile>| MadeInput {
             producer,
             output: output.clone(),
             name: name.clone(),
@@ -172,8 +179,8 @@ impl MadeInput {
             pack: pack.map(ReturnedFile::to_input),
             overlay: None,
         };
-        let more = packs.map(|pack| part(Vec::new(), Some(pack)));
-        Ok(more.chain([part(files, pack)]).collect())
+        let other_archives = packs.map(|pack| make_input(Vec::new(), Some(pack)));
+        Ok(other_archives.chain([make_input(files, pack)]).collect())
     }
 
     /// Returns the input's files and archive.
@@ -213,37 +220,39 @@ impl Checkpoint {
             .chain(&self.stderr)
     }
 
-    /// Adds files and replaces existing files with the same name. A worker of wire version 8
-    /// returns only what has changed.
+    /// Adds files, replacing any with the same name. Needed for wire version 8 workers, which
+    /// return only the changed files.
     pub fn merge(&mut self, saved: &[InputFile]) {
         super::replace_inputs(&mut self.files, saved);
         self.files
             .dedup_by(|one, other| one.kind == InputKind::Archive && one == other);
     }
 
-    /// Whether a run from this checkpoint was stopped because its checkpoint `interval` was over.
-    pub fn is_periodic_stop(&self, interval: Option<Span>, ran: &RunResult) -> bool {
-        ran.result == Err(Failure::Cancelled)
-            && interval.is_some_and(|interval| ran.measured.wall >= self.next_interval(interval))
+    /// Returns whether an attempt that started from this checkpoint was stopped because `interval`
+    /// had elapsed.
+    pub fn is_periodic_stop(&self, interval: Option<Span>, run: &RunResult) -> bool {
+        run.result == Err(Failure::Cancelled)
+            && interval.is_some_and(|interval| run.measured.wall >= self.next_interval(interval))
     }
 
-    /// Returns the checkpoint from which a task continues after a run from this checkpoint was
-    /// interrupted.
+    /// Returns the checkpoint for the next attempt, after an attempt that started from this
+    /// checkpoint was interrupted.
     #[must_use]
-    pub fn after_interruption(self, interval: Option<Span>, ran: &RunResult) -> Checkpoint {
-        let is_periodic = self.is_periodic_stop(interval, ran);
-        match ran.checkpoint().filter(|new| new.run_time > self.run_time) {
+    pub fn after_interruption(self, interval: Option<Span>, run: &RunResult) -> Checkpoint {
+        let is_periodic = self.is_periodic_stop(interval, run);
+        match run.checkpoint().filter(|new| new.run_time > self.run_time) {
             Some(new) => Checkpoint {
                 charged_time: self.charged_time
                     + if is_periodic {
-                        ran.measured.wall
+                        run.measured.wall
                     } else {
                         Span::ZERO
                     },
                 empty_stops: 0,
                 ..new.clone()
             },
-            // The interval keeps doubling, so even a program that never saves eventually finishes.
+            // Nothing was saved. Counting the empty stop doubles the interval, so that even a
+            // program that never saves eventually finishes.
             None => Checkpoint {
                 empty_stops: self.empty_stops.saturating_add(is_periodic.into()),
                 ..self
@@ -251,7 +260,8 @@ impl Checkpoint {
         }
     }
 
-    /// Returns the run time after which the next attempt is stopped, for this interval.
+    /// Returns how long the next attempt may run: `interval`, doubled for each stop that saved
+    /// nothing.
     pub fn next_interval(&self, interval: Span) -> Span {
         Span(interval.0.saturating_mul(1 << self.empty_stops.min(32)))
     }

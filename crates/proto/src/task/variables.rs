@@ -1,5 +1,5 @@
-//! The environment variables that show a task its settings. Changing a variable does not change the
-//! setting.
+//! The environment variables through which a task can read its settings. Changing a variable does
+//! not change the setting.
 
 use super::Template;
 use crate::allocation::AllocationMode;
@@ -20,8 +20,8 @@ pub const GPU_SHARE: &str = "MUSTER_GPU_SHARE";
 pub const BATCH_JOB: &str = "MUSTER_BATCH_JOB";
 
 impl Template {
-    /// Returns the user's environment variables and the variables that show the task's settings.
-    /// The user cannot override the latter.
+    /// Returns the user's environment variables plus the settings variables above, which the user
+    /// cannot override.
     pub fn variables(&self) -> Vec<(String, String)> {
         let is_fixed = self.allocation == AllocationMode::Fixed;
         let settings = [
@@ -49,8 +49,8 @@ impl Template {
         ];
         let mut variables = self.environment.clone();
         variables.retain(|(name, _)| settings.iter().all(|(setting, _)| setting != name));
-        let set = settings.into_iter();
-        variables.extend(set.filter_map(|(name, value)| Some((name.to_owned(), value?))));
+        let entries = settings.into_iter();
+        variables.extend(entries.filter_map(|(name, value)| Some((name.to_owned(), value?))));
         variables
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-/// Returns `rows` as the text of a file.
+/// Formats `rows` as CSV.
 pub fn file<S: AsRef<str>>(rows: impl IntoIterator<Item = Vec<S>>) -> String {
     write(&mut csv::WriterBuilder::new(), |writer| {
         let mut rows = rows.into_iter();
@@ -10,7 +10,7 @@ pub fn file<S: AsRef<str>>(rows: impl IntoIterator<Item = Vec<S>>) -> String {
     })
 }
 
-/// Returns a file with a row for each record, below the names of its fields.
+/// Formats `records` as CSV, with their field names as the header row.
 pub fn records(records: &[impl Serialize]) -> String {
     write(&mut csv::WriterBuilder::new(), |writer| {
         records
@@ -26,7 +26,7 @@ pub fn rows(mut records: impl Iterator<Item = impl Serialize>) -> String {
     })
 }
 
-/// Returns a cell that a spreadsheet takes for text, not for a formula.
+/// Escapes a cell so that a spreadsheet treats it as text instead of a formula.
 pub fn text_cell(text: String) -> String {
     if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
         format!("'{text}")
@@ -37,13 +37,13 @@ pub fn text_cell(text: String) -> String {
 
 fn write(
     builder: &mut csv::WriterBuilder,
-    fill: impl FnOnce(&mut csv::Writer<Vec<u8>>) -> csv::Result<()>,
+    write_rows: impl FnOnce(&mut csv::Writer<Vec<u8>>) -> csv::Result<()>,
 ) -> String {
     let mut writer = builder
         .terminator(csv::Terminator::CRLF)
         .flexible(true)
         .from_writer(Vec::new());
-    fill(&mut writer).expect("memory takes plain records");
+    write_rows(&mut writer).expect("memory takes plain records");
     let bytes = writer.into_inner().expect("memory can be flushed");
     String::from_utf8(bytes).expect("the fields are text")
 }

@@ -1,9 +1,9 @@
 //! Finds the lines of a failed program's standard error that say what went wrong.
 //!
-//! The last line is often of no use: R ends with "Execution halted", and Fortran and Java end with
-//! a backtrace. Every view of failures therefore uses [`ErrorExcerpt`].
+//! The last line is often useless: R ends with "Execution halted", and Fortran and Java end with a
+//! backtrace. Every command that shows failures therefore uses [`ErrorExcerpt`].
 
-/// The part of an error output that people need.
+/// The informative part of a program's standard error.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ErrorExcerpt<'a> {
     /// The error message in one line. It is empty if nothing was written.
@@ -18,14 +18,14 @@ impl ErrorExcerpt<'_> {
     /// Finds the cause: the last line that announces an error, or else the last line that is not
     /// boilerplate.
     pub fn of(stderr: &str) -> ErrorExcerpt<'_> {
-        let written = || stderr.lines().filter(|line| !line.trim().is_empty());
-        let mut lines = Vec::from_iter(written().filter(|line| !is_filler(line)));
+        let non_empty_lines = || stderr.lines().filter(|line| !line.trim().is_empty());
+        let mut lines = Vec::from_iter(non_empty_lines().filter(|line| !is_filler(line)));
         let lacks_message = lines.is_empty();
         if lacks_message {
             lines.extend(
-                written()
+                non_empty_lines()
                     .find(|line| announces_error(line))
-                    .or_else(|| written().next()),
+                    .or_else(|| non_empty_lines().next()),
             );
         }
         let Some(last) = lines.len().checked_sub(1) else {
@@ -36,27 +36,28 @@ impl ErrorExcerpt<'_> {
             .rposition(|line| announces_error(line))
             .max(end_of_traceback(&lines))
             .unwrap_or(last);
-        // R and Rust put a long message on the next line.
+        // If the line ends with a colon, include the next line, where R and Rust put long messages.
         let end = last.min(start + usize::from(lines[start].trim_end().ends_with(':')));
         let cause = Vec::from_iter(lines[start..=end].iter().map(|line| line.trim())).join(" ");
-        let shown = (0..=last).filter(|at| (start..=end).contains(at) || at + LAST_LINES > last);
+        let shown_indices = (0..=last).filter(|index| (start..=end).contains(index) || index + LAST_LINES > last);
         ErrorExcerpt {
             cause,
             lacks_message,
-            lines: shown.map(|at| lines[at]).collect(),
+            lines: shown_indices.map(|index| lines[index]).collect(),
         }
     }
 }
 
-/// Returns the line with the exception of Python's last traceback, whatever its class is called.
+/// Returns the index of the exception line in the last Python traceback, regardless of the
+/// exception's class name.
 fn end_of_traceback(lines: &[&str]) -> Option<usize> {
     let frame = lines
         .iter()
         .rposition(|line| line.starts_with("  File \""))?;
-    (frame..lines.len()).find(|at| !lines[*at].starts_with(' '))
+    (frame..lines.len()).find(|index| !lines[*index].starts_with(' '))
 }
 
-/// Returns whether a line is a stack frame, or is the same whatever went wrong.
+/// Returns whether a line is a stack frame or a generic message that says nothing about the cause.
 fn is_filler(line: &str) -> bool {
     const STARTS: [&str; 11] = [
         "abnormal termination of ",

@@ -1,6 +1,7 @@
-//! The wording of the lines of `muster explain`.
+//! Formats the lines that `muster explain` prints.
 //!
-//! Released clients match some of these words: see [`crate::legacy::sentences`].
+//! Older clients match some of these phrases, so check [`crate::legacy::sentences`] before
+//! rewording.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -91,11 +92,11 @@ fn describe_state(task: TaskId, state: &CurrentState) -> String {
             "{task} has run at {}; its result is accepted after the result of {predecessor}",
             name_of(child)
         ),
-        CurrentState::Storing(place, None) => {
-            format!("{task} has run; its output is being written to {place}")
+        CurrentState::Storing(destination, None) => {
+            format!("{task} has run; its output is being written to {destination}")
         }
-        CurrentState::Storing(place, Some(why)) => {
-            format!("{task} has run; its output waits to be written to {place}: {why}")
+        CurrentState::Storing(destination, Some(error)) => {
+            format!("{task} has run; its output waits to be written to {destination}: {error}")
         }
         CurrentState::Arriving {
             child,
@@ -139,60 +140,60 @@ impl Display for TaskEvent<Option<Peer>> {
         match self {
             TaskEvent::Submitted => f.write_str("submitted"),
             TaskEvent::SubmittedAgain(new) => write!(f, "runs again as {new}"),
-            TaskEvent::Leased(no, child) => {
-                write!(f, "attempt {no} assigned to {}", name_of(child))
+            TaskEvent::Leased(attempt, child) => {
+                write!(f, "attempt {attempt} assigned to {}", name_of(child))
             }
-            TaskEvent::LeasedAhead(no, child) => {
-                write!(f, "attempt {no} leased ahead to {}", name_of(child))
+            TaskEvent::LeasedAhead(attempt, child) => {
+                write!(f, "attempt {attempt} leased ahead to {}", name_of(child))
             }
-            TaskEvent::Discarded(no) => write!(
+            TaskEvent::Discarded(attempt) => write!(
                 f,
-                "attempt {no} discarded: it depended on a predecessor's attempt that was not accepted"
+                "attempt {attempt} discarded: it depended on a predecessor's attempt that was not accepted"
             ),
-            TaskEvent::SpeculativeRun(no, child) => write!(
+            TaskEvent::SpeculativeRun(attempt, child) => write!(
                 f,
-                "attempt {no} is slow, so a speculative copy runs at {}; the first result is accepted",
+                "attempt {attempt} is slow, so a speculative copy runs at {}; the first result is accepted",
                 name_of(child)
             ),
-            TaskEvent::Adopted(no, child) => {
-                write!(f, "attempt {no} continues at {}", name_of(child))
+            TaskEvent::Adopted(attempt, child) => {
+                write!(f, "attempt {attempt} continues at {}", name_of(child))
             }
-            TaskEvent::Lost(no, loss) => write!(f, "attempt {no} lost: {}", describe_loss(*loss)),
-            TaskEvent::Returned(no) => write!(f, "attempt {no} returned before it began"),
-            TaskEvent::Retried(no) => write!(f, "attempt {no} failed; the task is tried again"),
-            TaskEvent::NeedsMore(no, resource) => write!(
+            TaskEvent::Lost(attempt, loss) => write!(f, "attempt {attempt} lost: {}", describe_loss(*loss)),
+            TaskEvent::Returned(attempt) => write!(f, "attempt {attempt} returned before it began"),
+            TaskEvent::Retried(attempt) => write!(f, "attempt {attempt} failed; the task is tried again"),
+            TaskEvent::NeedsMore(attempt, resource) => write!(
                 f,
-                "attempt {no} exceeded its limit of {}; the next attempt gets more",
+                "attempt {attempt} exceeded its limit of {}; the next attempt gets more",
                 name_of_resource(*resource)
             ),
-            TaskEvent::NeedsProcessor(no, level) => write!(
+            TaskEvent::NeedsProcessor(attempt, level) => write!(
                 f,
-                "attempt {no} used a CPU instruction that {PROCESSOR}{level} lacks; the next attempt runs on a newer CPU"
+                "attempt {attempt} used a CPU instruction that {PROCESSOR}{level} lacks; the next attempt runs on a newer CPU"
             ),
-            TaskEvent::Interrupted(no) => write!(
+            TaskEvent::Interrupted(attempt) => write!(
                 f,
-                "attempt {no} was interrupted; the next attempt continues from its checkpoint"
+                "attempt {attempt} was interrupted; the next attempt continues from its checkpoint"
             ),
-            TaskEvent::SavedNothing(no) => write!(
+            TaskEvent::SavedNothing(attempt) => write!(
                 f,
-                "attempt {no} was interrupted without a new checkpoint; the next attempt repeats its work"
+                "attempt {attempt} was interrupted without a new checkpoint; the next attempt repeats its work"
             ),
-            TaskEvent::Overtaken(no) => write!(
+            TaskEvent::Overtaken(attempt) => write!(
                 f,
-                "attempt {no} has reconnected and has run longer than its replacement, which is cancelled"
+                "attempt {attempt} has reconnected and has run longer than its replacement, which is cancelled"
             ),
-            TaskEvent::Arriving(no) => write!(f, "attempt {no} ended; receiving its files"),
+            TaskEvent::Arriving(attempt) => write!(f, "attempt {attempt} ended; receiving its files"),
             TaskEvent::Succeeded(wall) => write!(f, "ended: done in {wall}"),
             TaskEvent::Ended(end) => write!(f, "ended: {end}"),
-            TaskEvent::Moved(no, child, failure) => write!(
+            TaskEvent::Moved(attempt, child, failure) => write!(
                 f,
-                "attempt {no} {} at {}, which may be at fault; the next attempt runs elsewhere",
+                "attempt {attempt} {} at {}, which may be at fault; the next attempt runs elsewhere",
                 describe_cause(failure),
                 name_of(child)
             ),
-            TaskEvent::JobEnded(no, job) => write!(
+            TaskEvent::JobEnded(attempt, job) => write!(
                 f,
-                "attempt {no} was cut short: {} after {}",
+                "attempt {attempt} was cut short: {} after {}",
                 describe_job_end(job.cause),
                 job.time
             ),
@@ -215,7 +216,7 @@ impl Display for TaskEnd {
     }
 }
 
-/// Says in a clause why an attempt was lost.
+/// Returns a clause that says why an attempt was lost.
 pub fn describe_loss(loss: Loss) -> &'static str {
     match loss {
         Loss::Evicted | Loss::Returned => "the worker left, or it or its site returned the task",
@@ -253,24 +254,24 @@ pub fn describe_named_loss(name: &str) -> &str {
         MOVED => "the task failed at once on a host that may be at fault, and moved to another",
         _ => {
             let known = Loss::ALL.iter().find(|(_, known)| *known == name);
-            let of_job = JobEndCause::ALL.iter().find(|(_, known)| *known == name);
+            let job_cause = JobEndCause::ALL.iter().find(|(_, known)| *known == name);
             (known.map(|(loss, _)| describe_loss(*loss)))
-                .or(of_job.map(|(cause, _)| describe_job_end(*cause)))
+                .or(job_cause.map(|(cause, _)| describe_job_end(*cause)))
                 .unwrap_or(name)
         }
     }
 }
 
 fn describe_file_at_master(references: u64, keeper: &FileKeeper) -> String {
-    let needed = match references {
+    let usage_text = match references {
         0 => "no open task needs the file".to_owned(),
         1 => "1 task, submit or undelivered result needs the file".to_owned(),
         count => format!("{count} tasks, submits or undelivered results need the file"),
     };
     match keeper {
-        FileKeeper::None => format!("this master: {needed}"),
-        FileKeeper::Master => format!("this master: {needed}; it stays here"),
-        FileKeeper::Child(child) => format!("this master: {needed}; it stays at {child}"),
+        FileKeeper::None => format!("this master: {usage_text}"),
+        FileKeeper::Master => format!("this master: {usage_text}; it stays here"),
+        FileKeeper::Child(child) => format!("this master: {usage_text}; it stays at {child}"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Describes failures of tasks in words, for the command line and for all libraries.
+//! Formats task failure messages for the command line and the client libraries.
 //!
 //! A cause is worded to follow the task's name in a sentence. The advice mentions command-line
 //! options, so libraries omit it.
@@ -13,7 +13,7 @@ use crate::task::EXIT_CODE_RESTART;
 use crate::text::escape::escape_control;
 use crate::wire::{JobEnd, JobEndCause};
 
-/// Describes the outcome of a task, as the predicate of a sentence about the task.
+/// Describes a task's outcome as a phrase that follows the task's name, such as "was cancelled".
 pub fn describe_outcome(outcome: &Outcome) -> String {
     match &outcome.kind {
         OutcomeKind::Ran { ran, .. } => match &ran.result {
@@ -34,9 +34,9 @@ pub fn describe_failure(failure: &Failure) -> String {
 /// Like [`describe_failure`], with details from the attempt's result, such as the worker.
 pub fn describe_failed_run(failure: &Failure, ran: &RunResult) -> String {
     let streams = [("output", &ran.stdout), ("error", &ran.stderr)];
-    let too_long = (streams.iter())
+    let oversized_stream = (streams.iter())
         .find(|(_, stream)| stream.bytes > STREAM_BYTES_MAX && stream.file.is_none());
-    let cause = match (failure, too_long) {
+    let cause = match (failure, oversized_stream) {
         (Failure::TooMuchOutput, Some((name, stream))) => describe_long_stream(name, stream.bytes),
         _ => describe_cause(failure),
     };
@@ -55,7 +55,7 @@ pub fn describe_failed_run(failure: &Failure, ran: &RunResult) -> String {
 /// with an overlay.
 fn lacks_privileges(stderr: &[u8]) -> bool {
     let stderr = String::from_utf8_lossy(stderr).to_lowercase();
-    let words = [
+    let keywords = [
         "suid",
         "setuid",
         "uid 0",
@@ -68,12 +68,12 @@ fn lacks_privileges(stderr: &[u8]) -> bool {
         "changing group",
         "bad owner",
     ];
-    words.iter().any(|word| stderr.contains(word))
+    keywords.iter().any(|keyword| stderr.contains(keyword))
 }
 
 /// Describes why a task failed, without advice.
 pub fn describe_cause(failure: &Failure) -> String {
-    let shown = |name: &RelPath| escape_control(&os_text::display(name.as_str()));
+    let display_path = |name: &RelPath| escape_control(&os_text::display(name.as_str()));
     match failure {
         Failure::Exit(code) => format!("ended with exit code {code}"),
         Failure::Signal(signal) => format!("was ended by signal {signal}{}", signal_name(*signal)),
@@ -84,22 +84,22 @@ pub fn describe_cause(failure: &Failure) -> String {
         Failure::CannotStart(errno) => {
             format!("could not start: {}", io::Error::from_raw_os_error(*errno))
         }
-        Failure::InputMissing(name) => format!("could not get its input {}", shown(name)),
+        Failure::InputMissing(name) => format!("could not get its input {}", display_path(name)),
         Failure::Dependency(task) => {
             format!("did not run, because its predecessor {task} did not have the required outcome")
         }
         Failure::OutputGone(task, name) => format!(
             "did not run: it needs the output {} of {task}, which the master does not have",
-            shown(name)
+            display_path(name)
         ),
         Failure::NoCheckpoint(name) => format!(
             "ended with exit code {EXIT_CODE_RESTART} repeatedly without changing its checkpoint {}",
-            shown(name)
+            display_path(name)
         ),
-        Failure::OutputMissing(name) => format!("did not leave its output {}", shown(name)),
+        Failure::OutputMissing(name) => format!("did not leave its output {}", display_path(name)),
         Failure::OutputUnchanged(name) => format!(
             "did not write its output {}, which existed before the task started",
-            shown(name)
+            display_path(name)
         ),
         Failure::NoInterpreter(line) if has_windows_line_end(line) => format!(
             "could not start: the script has Windows line endings (CRLF), so its #! line names the \
@@ -120,7 +120,7 @@ pub fn describe_cause(failure: &Failure) -> String {
         } => describe_limit(*resource, *measured, *limit),
         Failure::BadArchive { name, fault } => format!(
             "could not start: {} cannot be unpacked; {}",
-            shown(name),
+            display_path(name),
             describe_archive(*fault)
         ),
         Failure::NoRoom(bytes) => format!(
@@ -137,14 +137,14 @@ pub fn describe_cause(failure: &Failure) -> String {
             "used up {} twice without a new checkpoint, and no worker has more",
             describe_used_job(job)
         ),
-        Failure::NotStored(place, why) => {
-            format!("ran, but its output could not be written to {place}: {why}")
+        Failure::NotStored(destination, error) => {
+            format!("ran, but its output could not be written to {destination}: {error}")
         }
         Failure::LostTooOften => "was abandoned, because its worker was lost too often".to_owned(),
     }
 }
 
-/// Appends the next step to a cause, if one is known.
+/// Appends advice to `cause`, if there is any for this failure.
 fn with_advice(cause: String, failure: &Failure) -> String {
     let advice = match failure {
         Failure::TimeLimit => "raise --time-limit",
@@ -181,7 +181,7 @@ fn with_advice(cause: String, failure: &Failure) -> String {
     format!("{cause}; {advice}")
 }
 
-/// Names the limit of a job that a task has used up.
+/// Describes which batch job limit, memory or time, a task has exhausted.
 pub(super) fn describe_used_job(job: &JobEnd) -> String {
     if job.cause == JobEndCause::Memory {
         format!(
@@ -193,7 +193,7 @@ pub(super) fn describe_used_job(job: &JobEnd) -> String {
     }
 }
 
-/// Returns the remedies for a task that has used up a job.
+/// Returns advice for a task that has exhausted a batch job's memory or time.
 pub(super) fn advice_for_job(job: &JobEnd) -> &'static str {
     if job.cause == JobEndCause::Memory {
         "set --memory for the task, and request as much for the pool's jobs (`pool add --memory`)"
@@ -252,7 +252,7 @@ fn describe_limit(resource: Resource, measured: u64, limit: u64) -> String {
     }
 }
 
-/// Formats bytes in powers of 1024, in the largest unit that leaves two digits.
+/// Formats `bytes` in the largest binary unit that leaves at least two digits.
 pub fn binary_bytes(bytes: u64) -> String {
     let unit = ["B", "KiB", "MiB", "GiB"].iter().enumerate();
     let fitting = unit.rev().find(|(power, _)| bytes >> (10 * power) >= 10);

@@ -1,7 +1,8 @@
-//! Matches names against glob patterns. A match costs at most the product of the two lengths.
+//! Matches names against glob patterns, in O(pattern length * name length) time.
 
-/// Returns whether `name` matches `pattern` by the rules of a shell: `*` matches any characters, `?` one, `[a-z]` and
-/// `[!a-z]` one of a set. Only a leading dot matches a leading dot. A `[` that is never closed matches itself.
+/// Returns whether `name` matches `pattern` under shell rules: `*` matches any characters, `?`
+/// matches one character, and `[a-z]` and `[!a-z]` match one character in or outside a set. A
+/// leading dot must be matched explicitly. An unclosed `[` matches itself.
 pub fn matches_file_name(pattern: &str, name: &str) -> bool {
     let is_hidden = name.starts_with('.') && !pattern.starts_with('.');
     !is_hidden && matches(pattern, name, match_one)
@@ -9,13 +10,13 @@ pub fn matches_file_name(pattern: &str, name: &str) -> bool {
 
 /// Returns whether `name` matches `pattern`, in which only `*` and `?` are special.
 pub fn matches_wildcards(pattern: &str, name: &str) -> bool {
-    matches(pattern, name, |pattern, at, c| {
-        let element = *pattern.get(at)?;
-        (element == '?' || element == c).then_some(at + 1)
+    matches(pattern, name, |pattern, index, c| {
+        let element = *pattern.get(index)?;
+        (element == '?' || element == c).then_some(index + 1)
     })
 }
 
-/// Matches the stars of a pattern, and its other elements by `match_one`.
+/// Handles `*` by backtracking, and delegates every other pattern element to `match_one`.
 fn matches(
     pattern: &str,
     name: &str,
@@ -23,41 +24,42 @@ fn matches(
 ) -> bool {
     let pattern: Vec<char> = pattern.chars().collect();
     let name: Vec<char> = name.chars().collect();
-    let (mut p, mut n) = (0, 0);
+    let (mut pattern_pos, mut name_pos) = (0, 0);
     // The backtracking point: after a mismatch, the last star consumes one more character.
     let mut resume = None;
-    while n < name.len() {
-        if pattern.get(p) == Some(&'*') {
-            p += 1;
-            resume = Some((p, n));
-        } else if let Some(after) = match_one(&pattern, p, name[n]) {
-            p = after;
-            n += 1;
+    while name_pos < name.len() {
+        if pattern.get(pattern_pos) == Some(&'*') {
+            pattern_pos += 1;
+            resume = Some((pattern_pos, name_pos));
+        } else if let Some(after) = match_one(&pattern, pattern_pos, name[name_pos]) {
+            pattern_pos = after;
+            name_pos += 1;
         } else if let Some((star, from)) = resume {
-            p = star;
-            n = from + 1;
-            resume = Some((star, n));
+            pattern_pos = star;
+            name_pos = from + 1;
+            resume = Some((star, name_pos));
         } else {
             return false;
         }
     }
-    pattern[p..].iter().all(|&c| c == '*')
+    pattern[pattern_pos..].iter().all(|&c| c == '*')
 }
 
-/// Matches `c` against the pattern element at `at`, which is not a star. Returns the index after
+/// Matches `c` against the pattern element at `index`, which is not a star. Returns the index after
 /// that element.
-fn match_one(pattern: &[char], at: usize, c: char) -> Option<usize> {
-    match *pattern.get(at)? {
-        '?' => Some(at + 1),
-        '[' => match find_set_end(pattern, at) {
-            Some(end) => set_has(&pattern[at + 1..end], unescaped(c)).then_some(end + 1),
-            None => (unescaped(c) == '[').then_some(at + 1),
+fn match_one(pattern: &[char], index: usize, c: char) -> Option<usize> {
+    match *pattern.get(index)? {
+        '?' => Some(index + 1),
+        '[' => match find_set_end(pattern, index) {
+            Some(end) => set_has(&pattern[index + 1..end], unescaped(c)).then_some(end + 1),
+            None => (unescaped(c) == '[').then_some(index + 1),
         },
-        literal => (literal == c).then_some(at + 1),
+        literal => (literal == c).then_some(index + 1),
     }
 }
 
-/// Returns the index of the `]` that closes the set at `open`. A `]` in first place is a member of the set.
+/// Returns the index of the `]` that closes the set at `open`. A `]` that comes first in the set is
+/// a literal member.
 fn find_set_end(pattern: &[char], open: usize) -> Option<usize> {
     let negated = matches!(pattern.get(open + 1), Some('!' | '^'));
     let first = open + 2 + usize::from(negated);
@@ -73,7 +75,7 @@ fn unescaped(character: char) -> char {
 }
 
 fn set_has(set: &[char], c: char) -> bool {
-    let (members, wanted) = match set {
+    let (members, expected) = match set {
         ['!' | '^', rest @ ..] => (rest, false),
         _ => (set, true),
     };
@@ -88,7 +90,7 @@ fn set_has(set: &[char], c: char) -> bool {
             i += 1;
         }
     }
-    found == wanted
+    found == expected
 }
 
 #[cfg(test)]
@@ -97,7 +99,7 @@ mod tests {
 
     #[test]
     fn patterns_mean_what_they_mean_to_a_shell() {
-        for (pattern, yes, no) in [
+        for (pattern, matching, non_matching) in [
             (
                 "*.dat",
                 &["a.dat", "a.b.dat"][..],
@@ -114,10 +116,10 @@ mod tests {
             ("*", &["", "x"], &[".x"]),
             ("a\u{ef2a}[[]", &["a\u{ef2a}\u{ef5b}"], &["ab\u{ef5b}"]),
         ] {
-            for name in yes {
+            for name in matching {
                 assert!(matches_file_name(pattern, name), "{pattern} takes {name}");
             }
-            for name in no {
+            for name in non_matching {
                 assert!(
                     !matches_file_name(pattern, name),
                     "{pattern} refuses {name}"
@@ -134,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_star_is_any_text_and_a_question_mark_is_one_character() {
-        for (glob, name, wanted) in [
+        for (glob, name, expected) in [
             ("*", "", true),
             ("", "", true),
             ("", "a", false),
@@ -149,7 +151,7 @@ mod tests {
             ("[a]", "[a]", true),
             ("[a]", "a", false),
         ] {
-            assert_eq!(matches_wildcards(glob, name), wanted, "{glob} {name}");
+            assert_eq!(matches_wildcards(glob, name), expected, "{glob} {name}");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Detects missing dependencies on a worker from a failed task's output.
+//! Detects from a failed task's standard error that its worker lacks a module, library or file.
 
-/// Something that a task did not find.
+/// A dependency that a task could not find.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MissingPart {
     /// A Python module.
@@ -11,13 +11,13 @@ pub enum MissingPart {
 }
 
 impl MissingPart {
-    /// Finds what the text on standard error says is missing.
+    /// Searches standard error for a message about a missing dependency.
     pub fn find(text: &str) -> Option<MissingPart> {
         let to_name = |name: &str| {
             let is_name = !name.is_empty() && name.len() < 200 && !name.contains(char::is_control);
             is_name.then(|| name.to_owned())
         };
-        // `python -m` prints the name without quotes.
+        // The quotes are optional, because `python -m` prints the name without them.
         let module = text.rsplit_once(": No module named ");
         let module = module.and_then(|(_, rest)| {
             to_name(
@@ -27,15 +27,16 @@ impl MissingPart {
             )
         });
         let library = || {
-            // The dynamic loader says this at the start of a program, and for `dlopen` in Python or R.
+            // The dynamic loader prints this when a program starts, and when `dlopen` fails in
+            // Python or R.
             let (before, _) = text.split_once(": cannot open shared object file")?;
             before.split_whitespace().next_back().and_then(to_name)
         };
-        let is_file = FILE_TEXTS.iter().any(|known| text.contains(known));
+        let is_file_missing = FILE_TEXTS.iter().any(|message| text.contains(message));
         module
             .map(MissingPart::Module)
             .or_else(|| library().map(MissingPart::Library))
-            .or_else(|| is_file.then_some(MissingPart::File))
+            .or_else(|| is_file_missing.then_some(MissingPart::File))
     }
 
     /// Whether standard error says that the host lacks a module or a shared library.

@@ -1,6 +1,7 @@
-//! The wording of notes.
+//! Formats the notes and warnings that `muster status` and other commands print.
 //!
-//! Released clients match some of these words: see [`crate::legacy::sentences`].
+//! Older clients match some of these phrases, so check [`crate::legacy::sentences`] before
+//! rewording.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -138,7 +139,7 @@ impl Display for NoteKind {
             ),
             NoteKind::CertificateExpires { left, failure } => {
                 write!(f, "warning: a certificate {}", describe_expiry(*left))?;
-                (failure.iter()).try_for_each(|why| write!(f, ", and is not renewed: {why}"))
+                (failure.iter()).try_for_each(|cause_text| write!(f, ", and is not renewed: {cause_text}"))
             }
             NoteKind::RenewalWaits { left, failure } => write!(
                 f,
@@ -275,12 +276,12 @@ fn write_stalled_disk(
     worker: Option<&crate::Peer>,
     disk: &crate::space::StalledDisk,
 ) -> fmt::Result {
-    let place = worker
+    let worker_suffix = worker
         .map(|worker| format!(" at worker {}", worker.name))
         .unwrap_or_default();
     write!(
         f,
-        "the disk of {}{place} is stalled: it has not answered for {} s. Running tasks continue, \
+        "the disk of {}{worker_suffix} is stalled: it has not answered for {} s. Running tasks continue, \
          and work that needs this disk waits for it",
         disk.dir,
         disk.time.0 / 1_000_000
@@ -364,7 +365,7 @@ impl Display for QuarantineCause {
     }
 }
 
-/// Says how much of a project's counted resources is in use.
+/// Formats the usage of a project's counted resources, such as licences.
 pub(super) fn describe_project_resources(used: &Counted, total: &Counted) -> String {
     let amounts =
         (total.iter()).map(|(name, total)| format!("{name} {} of {total}", used.get(name)));
@@ -372,7 +373,7 @@ pub(super) fn describe_project_resources(used: &Counted, total: &Counted) -> Str
 }
 
 fn describe_omitted(count: u64, items: OmittedItems) -> String {
-    let (one, several) = match items {
+    let (singular, plural) = match items {
         OmittedItems::SilentChildren => (
             "worker or foreman is silent",
             "workers or foremen are silent",
@@ -393,25 +394,25 @@ fn describe_omitted(count: u64, items: OmittedItems) -> String {
         OmittedItems::Sites => ("site is not listed", "sites are not listed"),
         OmittedItems::Links => ("link is not listed", "links are not listed"),
     };
-    format!("{count} more {}", if count == 1 { one } else { several })
+    format!("{count} more {}", if count == 1 { singular } else { plural })
 }
 
-fn describe_expiry(left: Span) -> String {
-    if left == Span::ZERO {
+fn describe_expiry(time_left: Span) -> String {
+    if time_left == Span::ZERO {
         "has expired".to_owned()
-    } else if left < DAY {
-        format!("expires in {} h", left.0 / HOUR.0)
+    } else if time_left < DAY {
+        format!("expires in {} h", time_left.0 / HOUR.0)
     } else {
-        format!("expires in {}", counted(left.0 / DAY.0, "day"))
+        format!("expires in {}", counted(time_left.0 / DAY.0, "day"))
     }
 }
 
-/// Names the contact of a site, as the end of a sentence.
+/// Returns "; ask CONTACT", or an empty string if the site has no contact.
 fn contact_suffix(contact: Option<&str>) -> String {
     contact.map_or_else(String::new, |contact| format!("; ask {contact}"))
 }
 
-/// The advice for tasks that need more than the project has.
+/// The advice for tasks that need more of a counted resource than the project has.
 pub(super) const RAISE_RESOURCE: &str = "ask for less, or raise --resource of `muster master`";
 
 const HOUR: Span = Span::secs(3_600);

@@ -1,9 +1,8 @@
-//! The grammar of sizes, durations and rates as people write them: `64MiB`, `1h30m`, `100Mbit/s`.
+//! Parses sizes, durations and rates such as `64MiB`, `1h30m` and `100Mbit/s`.
 //!
-//! [`parse_bytes`], [`parse_memory`], [`parse_span`] and [`parse_cores`] read the values of
-//! options, on the command line and in every library. [`parse_size`], [`parse_duration`] and
-//! [`parse_rate`] are the grammar below them; they require a unit, as scenarios of the simulator
-//! do.
+//! [`parse_bytes`], [`parse_memory`], [`parse_span`] and [`parse_cores`] parse option values for
+//! the command line and the client libraries. [`parse_size`], [`parse_duration`] and [`parse_rate`]
+//! are the underlying parsers. They require a unit, as the simulator's scenario files do.
 
 use crate::time::Span;
 
@@ -107,8 +106,8 @@ pub enum QuantityError {
 
 /// Parses a size into bytes.
 ///
-/// A letter alone or with `i` or `iB` is a power of 1024, and a letter with a plain `B` is a power
-/// of 1000: `2G` and `2GiB` are equal, and `2GB` is less.
+/// `G`, `Gi` and `GiB` are powers of 1024, whereas `GB` is a power of 1000. The same holds for the
+/// other prefixes.
 ///
 /// # Errors
 /// See [`QuantityError`].
@@ -148,7 +147,7 @@ pub fn parse_rate(text: &str) -> Result<f64, QuantityError> {
     parse_with(text, rate_factor)
 }
 
-/// Splits a text into the number at its beginning and what follows it.
+/// Splits `text` into its leading number and the rest.
 pub fn split_number(text: &str) -> Option<(f64, &str)> {
     let is_digit = |c: char| c.is_ascii_digit() || c == '.';
     let end = text.find(|c| !is_digit(c)).unwrap_or(text.len());
@@ -156,11 +155,11 @@ pub fn split_number(text: &str) -> Option<(f64, &str)> {
     Some((digits.parse().ok()?, rest.trim_start()))
 }
 
-/// Parses a size; `bare` converts a number without a unit to bytes.
-fn parse_bytes_with(text: &str, bare: fn(f64) -> f64) -> Result<u64, InvalidValue> {
+/// Parses a size; `unitless_to_bytes` converts a number without a unit to bytes.
+fn parse_bytes_with(text: &str, unitless_to_bytes: fn(f64) -> f64) -> Result<u64, InvalidValue> {
     let bytes = match parse_size(text) {
         Ok(bytes) => bytes,
-        Err(QuantityError::NoUnit { number }) => bare(number),
+        Err(QuantityError::NoUnit { number }) => unitless_to_bytes(number),
         Err(_) => return Err(InvalidValue::Size),
     };
     if bytes > BYTES_MAX as f64 {
@@ -219,7 +218,7 @@ fn size_factor(unit: &str) -> Option<f64> {
         None => (prefix, 1000_f64),
     };
     let powers = ["", "k", "m", "g", "t", "p"];
-    let power = powers.iter().position(|known| *known == letter)?;
+    let power = powers.iter().position(|candidate| *candidate == letter)?;
     Some(base.powi(power as i32))
 }
 
@@ -244,7 +243,7 @@ fn rate_factor(unit: &str) -> Option<f64> {
         return size_factor(bytes?);
     };
     let powers = ["", "k", "M", "G", "T"];
-    let power = powers.iter().position(|known| *known == prefix)?;
+    let power = powers.iter().position(|candidate| *candidate == prefix)?;
     Some(1000_f64.powi(power as i32) / 8.0)
 }
 
@@ -275,8 +274,8 @@ mod tests {
             parse_size("1.5"),
             Err(QuantityError::NoUnit { number: 1.5 })
         );
-        for wrong in ["", "-1B", "B", "1iB", "1X", "1e9"] {
-            assert!(parse_size(wrong).is_err(), "{wrong:?}");
+        for invalid in ["", "-1B", "B", "1iB", "1X", "1e9"] {
+            assert!(parse_size(invalid).is_err(), "{invalid:?}");
         }
     }
 
@@ -292,8 +291,8 @@ mod tests {
         ] {
             assert_eq!(parse_duration(text), Ok(micros), "{text}");
         }
-        for wrong in ["", "s", "-5s", "1h30", "1 month", "1.2.3s"] {
-            assert!(parse_duration(wrong).is_err(), "{wrong:?}");
+        for invalid in ["", "s", "-5s", "1h30", "1 month", "1.2.3s"] {
+            assert!(parse_duration(invalid).is_err(), "{invalid:?}");
         }
     }
 
@@ -310,10 +309,10 @@ mod tests {
     fn cores_may_be_fractional_but_not_zero() {
         assert_eq!(parse_cores("4"), Ok(4_000));
         assert_eq!(parse_cores("0.5"), Ok(500));
-        for wrong in [
+        for invalid in [
             "", "0", "-1", "0.0001", "1e3", "inf", "NaN", "four", "9999999",
         ] {
-            assert!(parse_cores(wrong).is_err(), "{wrong:?}");
+            assert!(parse_cores(invalid).is_err(), "{invalid:?}");
         }
     }
 
@@ -335,8 +334,8 @@ mod tests {
         ] {
             assert_eq!(parse_bytes(text), Ok(bytes), "{text}");
         }
-        for wrong in ["", "B", "G", "-1", "1X", "1GG", "1iB", "99999999T", "1e9"] {
-            assert!(parse_bytes(wrong).is_err(), "{wrong:?}");
+        for invalid in ["", "B", "G", "-1", "1X", "1GG", "1iB", "99999999T", "1e9"] {
+            assert!(parse_bytes(invalid).is_err(), "{invalid:?}");
         }
     }
 
@@ -356,7 +355,7 @@ mod tests {
 
     #[test]
     fn times_add_up() {
-        for (text, wanted) in [
+        for (text, expected) in [
             ("90", Span::secs(90)),
             ("90s", Span::secs(90)),
             ("2m", Span::secs(120)),
@@ -370,10 +369,10 @@ mod tests {
             ("2-12", Span::secs(60 * 3_600)),
             ("1-0:30", Span::secs(88_200)),
         ] {
-            assert_eq!(parse_span(text), Ok(wanted), "{text}");
+            assert_eq!(parse_span(text), Ok(expected), "{text}");
         }
-        for wrong in ["", "0", "s", "1x", "-5s", "1h30", "1 month", "1000000d"] {
-            assert!(parse_span(wrong).is_err(), "{wrong:?}");
+        for invalid in ["", "0", "s", "1x", "-5s", "1h30", "1 month", "1000000d"] {
+            assert!(parse_span(invalid).is_err(), "{invalid:?}");
         }
     }
 }

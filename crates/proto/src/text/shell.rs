@@ -1,7 +1,8 @@
 //! Quotes arguments for a shell, and extracts the shell command from a command line such as
 //! `sh -c COMMAND`.
 //!
-//! The exact text is part of stored data: job logs and the keys of Makeflow's tasks contain it.
+//! The quoting must stay stable, because its output is stored in job logs and in the keys of
+//! Makeflow tasks.
 
 /// A command prefix that runs the following shell command in Bash, or with a warning in `sh` if
 /// Bash is missing. In both shells, `echo` treats escapes as it does in `sh`.
@@ -18,45 +19,45 @@ exec bash --norc -O xpg_echo -c "$1""#,
 ];
 
 /// Returns the position of `sh` in a command that ends with `sh -c LINE`.
-pub fn line_start(words: &[impl AsRef<[u8]>]) -> Option<usize> {
-    let [.., shell, option, _] = words else {
+pub fn line_start(args: &[impl AsRef<[u8]>]) -> Option<usize> {
+    let [.., shell, option, _] = args else {
         return None;
     };
     let is_sh = matches!(shell.as_ref(), b"sh" | b"/bin/sh");
-    (is_sh && option.as_ref() == b"-c").then(|| words.len() - 3)
+    (is_sh && option.as_ref() == b"-c").then(|| args.len() - 3)
 }
 
 /// Quotes an argument for any POSIX shell, unless it needs no quotes.
-pub fn quote(word: &str) -> String {
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
+pub fn quote(arg: &str) -> String {
+    if !arg.is_empty() && arg.chars().all(is_plain) {
+        arg.to_owned()
     } else {
-        single_quote(word)
+        single_quote(arg)
     }
 }
 
 /// Puts an argument in single quotes, whether it needs them or not.
-pub fn single_quote(word: &str) -> String {
-    format!("'{}'", word.replace('\'', "'\\''"))
+pub fn single_quote(arg: &str) -> String {
+    format!("'{}'", arg.replace('\'', "'\\''"))
 }
 
-/// Quotes a command as a single line, for people and logs. Control characters are written as
-/// escapes in `$'...'`, which Bash and Zsh read.
-pub fn quote_line(words: &[String]) -> String {
-    let quoted: Vec<String> = words.iter().map(|word| quote_printable(word)).collect();
+/// Quotes a command as a single line, for display and logs. Control characters are escaped with the
+/// `$'...'` syntax of Bash and Zsh.
+pub fn quote_line(args: &[String]) -> String {
+    let quoted: Vec<String> = args.iter().map(|arg| quote_printable(arg)).collect();
     quoted.join(" ")
 }
 
-fn quote_printable(word: &str) -> String {
-    // A caret is special only to historic shells.
-    if word.contains('^') && word.chars().all(|c| is_plain(c) || c == '^') {
-        return word.to_owned();
+fn quote_printable(arg: &str) -> String {
+    // Leave carets unquoted for readability, because only historic shells treat them as special.
+    if arg.contains('^') && arg.chars().all(|c| is_plain(c) || c == '^') {
+        return arg.to_owned();
     }
-    if !word.chars().any(char::is_control) {
-        return quote(word);
+    if !arg.chars().any(char::is_control) {
+        return quote(arg);
     }
     let mut text = "$'".to_owned();
-    for c in word.chars() {
+    for c in arg.chars() {
         match c {
             '\'' | '\\' => text.extend(['\\', c]),
             c if c.is_control() => text += &format!("\\u{:04x}", u32::from(c)),
@@ -76,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_shell_would_read_the_same_words() {
-        for (word, for_scripts, for_people) in [
+        for (arg, for_scripts, for_display) in [
             ("plain-1.x", "plain-1.x", "plain-1.x"),
             ("", "''", "''"),
             ("two words", "'two words'", "'two words'"),
@@ -85,8 +86,8 @@ mod tests {
             ("2^8", "'2^8'", "2^8"),
             ("a\n'b", "'a\n'\\''b'", "$'a\\u000a\\'b'"),
         ] {
-            assert_eq!(quote(word), for_scripts);
-            assert_eq!(quote_line(&[word.to_owned()]), for_people);
+            assert_eq!(quote(arg), for_scripts);
+            assert_eq!(quote_line(&[arg.to_owned()]), for_display);
         }
     }
 }

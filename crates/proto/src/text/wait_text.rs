@@ -1,7 +1,8 @@
-//! The wording of the reasons why tasks wait.
+//! Formats the reasons why a task is waiting.
 //!
-//! Each is a clause that follows "t7 waits: " in `explain`, and "3 tasks such as t7: " in `status`.
-//! Released clients match some of these words: see [`crate::legacy::sentences`].
+//! Each message is a clause that follows "t7 waits: " in `muster explain`, or "3 tasks such as t7:
+//! " in `muster status`. Older clients match some of these phrases, so check
+//! [`crate::legacy::sentences`] before rewording.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -150,22 +151,22 @@ impl Display for WaitCause {
 
 impl fmt::Display for TasksAhead {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut before = Vec::new();
+        let mut groups_ahead = Vec::new();
         if self.higher_priority > 0 {
-            before.push(format!(
+            groups_ahead.push(format!(
                 "{} with a higher priority",
                 counted(self.higher_priority, "task")
             ));
         }
         if self.earlier > 0 {
-            before.push(format!(
+            groups_ahead.push(format!(
                 "{} of the same person",
                 counted(self.earlier, "earlier task")
             ));
         }
         let mut parts = Vec::new();
-        if !before.is_empty() {
-            parts.push(format!("is queued behind {}", before.join(" and ")));
+        if !groups_ahead.is_empty() {
+            parts.push(format!("is queued behind {}", groups_ahead.join(" and ")));
         }
         if self.of_other_people > 0 {
             parts.push(format!(

@@ -12,13 +12,13 @@ use crate::tagged_fields;
 use crate::time::Span;
 
 /// A child's current activity. It is sent on each new link and shortly after a change, and replaces
-/// the previous one. Views and the ledger use it, but the scheduler does not.
+/// the previous report. It is used for status output and usage accounting, but not for scheduling.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Activity {
     /// A worker's report on itself.
     Worker(WorkerActivity),
-    /// A foreman's report on its own site and the sites below. Includes only the loads of the
-    /// receiver's masters.
+    /// A foreman's report on its own site and the sites below. Includes loads only for the masters
+    /// that the receiver serves.
     Sites(Vec<SiteActivity>),
 }
 
@@ -31,13 +31,14 @@ pub struct WorkerActivity {
     pub tasks: Vec<ActiveTask>,
     /// The id of the worker's batch job; empty if it has none.
     pub batch_job: String,
-    /// The total size of the copies of inputs that the worker's slots keep.
+    /// The total size of the input copies kept in the worker's slots.
     pub copies_bytes: u64,
     /// The worker's release; empty before 0.4.0.
     pub release: String,
-    /// The disks that do not answer.
+    /// The disks that have stopped responding.
     pub stalled_disks: Vec<crate::space::StalledDisk>,
-    /// The costs of running attempts and unacknowledged results. A restarted foreman cannot know them.
+    /// The accounting data for running attempts and unacknowledged results. Sent because a
+    /// restarted foreman no longer has it.
     pub costs: Vec<(TaskKey, crate::usage::RunCost)>,
     /// The cores of the worker's batch job that the worker does not offer, for example because of
     /// `--cores`.
@@ -84,8 +85,8 @@ pub struct SiteActivity {
     pub paused_pools: Vec<String>,
     /// Whether the link to the site is down.
     pub is_silent: bool,
-    /// Whether the site has workers or a foreman of an earlier release, whose running tasks are
-    /// estimated from their slots.
+    /// Whether the number of running tasks is estimated from slots, because a worker or foreman
+    /// runs an earlier release.
     pub is_estimate: bool,
 }
 
@@ -105,7 +106,7 @@ tagged_fields!(SiteActivity {
     ignorable: [gpus_milli, used_gpus_milli],
 });
 
-/// The tasks of one master at one site, excluding tasks that are only waiting there.
+/// Counts one master's tasks at one site, excluding tasks that are only queued there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
     /// The number of running tasks.
@@ -114,11 +115,11 @@ pub struct Load {
     pub cores_milli: u64,
     /// Tasks whose files are being transferred.
     pub staging: u64,
-    /// Tasks behind a lost link.
+    /// Tasks held by a child whose link is down.
     pub unreachable: u64,
 }
 
-/// The tasks of a master or foreman by phase, and the sites that have them.
+/// A master's or foreman's task counts by phase, and the activity at each site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActivitySummary {
     /// The number of tasks in each phase.
@@ -136,15 +137,15 @@ impl Load {
         self.unreachable = self.unreachable.saturating_add(other.unreachable);
     }
 
-    /// Returns the sum of the loads of sites.
+    /// Returns the total load across `sites`.
     pub fn of_sites(sites: &[SiteActivity]) -> Load {
         let mut sum = Load::default();
         sites.iter().for_each(|site| sum.add(&site.load()));
         sum
     }
 
-    /// Divides `open` tasks into phases, of which `dependent` wait for others. The load may be a
-    /// moment older than these numbers.
+    /// Splits `open` unfinished tasks into phases. `dependent` of them wait for other tasks. Each
+    /// count is clamped so that the total is `open`, because the load may be slightly out of date.
     pub fn to_phases(self, mut open: u64, dependent: u64) -> PhaseCounts {
         let mut take = |count: u64| {
             let taken = count.min(open);
@@ -177,11 +178,11 @@ impl SiteActivity {
 
     /// Returns the load of a master, inserting an empty load if necessary.
     pub fn load_mut(&mut self, master: MasterId) -> &mut Load {
-        let at = self.loads.partition_point(|(known, _)| *known < master);
-        if self.loads.get(at).is_none_or(|(known, _)| *known != master) {
-            self.loads.insert(at, (master, Load::default()));
+        let index = self.loads.partition_point(|(id, _)| *id < master);
+        if self.loads.get(index).is_none_or(|(id, _)| *id != master) {
+            self.loads.insert(index, (master, Load::default()));
         }
-        &mut self.loads[at].1
+        &mut self.loads[index].1
     }
 }
 
@@ -207,7 +208,7 @@ impl Activity {
     }
 }
 
-/// Whether a peer's sites are within their limits.
+/// Returns whether a received list of sites is within the protocol's limits.
 pub(super) fn are_within(sites: &[SiteActivity]) -> bool {
     let is_within = |site: &SiteActivity| {
         is_name(&site.site)

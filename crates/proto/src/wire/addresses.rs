@@ -5,13 +5,13 @@ use crate::limits::{ADDRESS_BYTES_MAX, ADDRESSES_MAX};
 use crate::tagged_fields;
 use crate::time::Span;
 
-/// Announces addresses. Sent on each new link by the side that has accepted it, and again when the
-/// catalog changes. Drivers handle it; no state machine does.
+/// Sent on each new link by the accepting side, and again when the catalog's addresses change. The
+/// IO driver handles this frame, so it never reaches a state machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
-    /// The IP address from which the receiver's packets come.
+    /// The receiver's IP address as the sender sees it.
     pub seen_from: String,
-    /// The replicas of the catalog, as `HOST:PORT`. A replica lists none.
+    /// The catalog's replicas, as `HOST:PORT`. Empty if the sender is itself a replica.
     pub catalog: Vec<String>,
     /// If the sender is a replica, its longest round trip to another replica.
     pub round_trip: Span,
@@ -27,7 +27,7 @@ tagged_fields!(Addresses {
 
 impl Bounded for Addresses {
     fn within(&self) -> bool {
-        let mut texts = self.catalog.iter().chain([&self.seen_from]);
-        self.catalog.len() <= ADDRESSES_MAX && texts.all(|text| is_line(text, ADDRESS_BYTES_MAX))
+        let mut addresses = self.catalog.iter().chain([&self.seen_from]);
+        self.catalog.len() <= ADDRESSES_MAX && addresses.all(|address| is_line(address, ADDRESS_BYTES_MAX))
     }
 }

@@ -1,5 +1,6 @@
-//! Reports of the tasks that wait at a site, which let the parent move them to free slots elsewhere
-//! (S1).
+//! A foreman's report of the tasks that are queued at its site and of its free resources. The
+//! parent uses these reports to move tasks, so that no task waits while another site could run it
+//! (guarantee S1).
 
 use std::borrow::Cow;
 
@@ -8,13 +9,13 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{MasterId, TaskId, TemplateId};
 use crate::limits::{FREE_SHAPES_MAX, RECALLED_MAX};
 
-/// The tasks of one master that wait for a slot below a foreman, at any depth. Replaces the
-/// previous frame about that master.
+/// One master's tasks that wait for a slot anywhere below a foreman. Replaces the previous report
+/// for that master.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
     /// The master that owns the tasks.
     pub master: MasterId,
-    /// The free cores, for parents that do not read `startable`.
+    /// The number of free cores, for older parents that do not read `startable`.
     pub free_cores: u32,
     /// The tasks; at most `limits::RECALLED_MAX`.
     pub tasks: Vec<TaskId>,
@@ -23,10 +24,11 @@ pub struct Backlog {
     pub startable: Option<Startable>,
 }
 
-/// The tasks that would start at a site without waiting.
+/// Describes which tasks a site could start immediately.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Startable {
-    /// The largest free resources of workers that are not reserved for a waiting task.
+    /// The largest amounts of free resources on individual workers. Excludes workers that are
+    /// reserved for a waiting task.
     pub shapes: Vec<FreeShape>,
     /// The templates whose tasks fit a shape but could not start there, for example because the
     /// worker lacks a feature or has too little time left.
@@ -49,8 +51,8 @@ pub struct FreeShape {
 }
 
 impl Backlog {
-    /// Returns the free shapes. The free cores of an earlier release stand for one worker whose
-    /// other resources are unlimited.
+    /// Returns the site's free resources. Earlier releases report only free cores, which are
+    /// treated as one worker whose other resources are unlimited.
     pub fn free_shapes(&self) -> Cow<'_, [FreeShape]> {
         match &self.startable {
             Some(startable) => Cow::Borrowed(&startable.shapes),

@@ -1,4 +1,4 @@
-//! A decoder that does not trust a declared length beyond the bytes that were received.
+//! A postcard decoder for untrusted input, which never allocates based on a declared length.
 
 use postcard::de_flavors::{Flavor, Slice};
 use postcard::{Deserializer, Result};
@@ -11,9 +11,9 @@ pub(crate) fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, usi
     Ok((value, deserializer.finalize()?.len()))
 }
 
-/// Untrusted input, for which sequences do not preallocate their declared length. Otherwise one
-/// byte could reserve a mebibyte at each level of nesting. Sequences grow as their elements are
-/// decoded, which costs a long valid sequence about a dozen reallocations.
+/// A postcard input source that stops sequences from preallocating their declared length. Otherwise
+/// one byte could reserve a mebibyte at each level of nesting. Sequences instead grow as their
+/// elements are decoded, which costs a long valid sequence about a dozen reallocations.
 struct PeerBytes<'de>(Slice<'de>);
 
 impl<'de> Flavor<'de> for PeerBytes<'de> {

@@ -1,7 +1,7 @@
 //! Checks decoded frames against their limits.
 //!
-//! The length of a frame already bounds what decoding allocates; these bounds keep what state
-//! machines do per frame small.
+//! A frame's length already bounds what decoding allocates. These checks also bound the work that a
+//! state machine does for one frame.
 
 use crate::limits::{
     BATCH_MAX, BODY_BYTES_MAX, BUSIEST_MAX, ENVIRONMENT_MAX, EXCLUDED_BYTES_MAX, EXCLUDED_MAX,
@@ -22,9 +22,9 @@ use crate::wire::frames::{Assign, ExplainSubject, Frame, Hello, Offer, Submit, T
 use crate::wire::status::StatusReply;
 use crate::wire::{activity, pools};
 
-/// Something a peer sent that has limits.
+/// A value from a peer that must be checked against limits.
 pub(super) trait Bounded {
-    /// Whether every part is within its limit.
+    /// Returns whether every field is within its limit.
     fn within(&self) -> bool;
 }
 
@@ -107,7 +107,8 @@ impl Bounded for Frame {
                 Ok(chunk) => chunk.bytes.len() <= OUTPUT_CHUNK_BYTES_MAX,
                 Err(_) => true,
             },
-            // These frames are validated by their receivers. The catalog replies with an error.
+            // These frames are validated by their receivers instead. For example, the catalog
+            // answers an invalid request with an error.
             Frame::CatalogRequest(_)
             | Frame::RaftMessage(_)
             | Frame::CatalogResponse(_)
@@ -140,13 +141,14 @@ fn all<T>(sequence: &[T]) -> bool {
     sequence.len() <= BATCH_MAX
 }
 
-/// Whether a text can be written to a log or terminal without escaping.
+/// Returns whether `text` has at most `bytes_max` bytes and no control characters, so that it is
+/// safe to log or print.
 pub(super) fn is_line(text: &str, bytes_max: usize) -> bool {
     text.len() <= bytes_max && !text.contains(char::is_control)
 }
 
-/// The size of the typed value is limited during decoding. All its strings appear in its formatted
-/// text.
+/// Checking the formatted text is enough, because it contains all strings of the typed value, and
+/// decoding has already limited the value's size.
 impl<T: std::fmt::Display> Bounded for Sentence<T> {
     fn within(&self) -> bool {
         match self {
@@ -166,9 +168,10 @@ impl Bounded for StatusReply {
         let links = self.links.iter().map(|link| &link.peer);
         let sites = self.sites.iter().map(|site| &site.peer);
         let links = links.chain(sites).all(Bounded::within);
-        let below = self.sites.iter().map(|site| &site.cache);
-        let mut caches = below.chain([&*self.cache]);
-        // A foreman may serve more links than a batch has elements; the frame's length bounds them.
+        let site_caches = self.sites.iter().map(|site| &site.cache);
+        let mut caches = site_caches.chain([&*self.cache]);
+        // The number of links is not checked, because a foreman may have more than `BATCH_MAX`. The
+        // frame's length bounds it.
         links
             && self.people.len() <= crate::limits::PEOPLE_LISTED_MAX
             && self.people.iter().all(|person| is_name(&person.name))
@@ -237,22 +240,22 @@ impl Bounded for Assign {
 impl Bounded for Submit {
     fn within(&self) -> bool {
         let rows: u64 = self.rows.iter().map(|run| u64::from(run.count)).sum();
-        let is_run = |run: &Rows| run.count > 0 && run.row < u64::MAX / 2;
+        let is_valid_run = |run: &Rows| run.count > 0 && run.row < u64::MAX / 2;
         let has_keys = self.has_keys();
-        let is_group = |group: &TaskGroup| {
+        let is_valid_group = |group: &TaskGroup| {
             !group.tasks.is_empty()
                 && group.keys.len() == if has_keys { group.tasks.len() } else { 0 }
         };
         let mut tasks = self.templates().flat_map(|(_, tasks)| tasks);
         (self.rows.is_empty() || rows == self.tasks.len() as u64)
-            && self.rows.iter().all(is_run)
+            && self.rows.iter().all(is_valid_run)
             && (self.amends.is_empty() || self.amends.len() == self.tasks.len())
             && self
                 .begins
                 .iter()
                 .all(|note| note.len() <= SUBMIT_NOTE_BYTES_MAX)
             && (self.groups.is_empty() || self.tasks.is_empty() && self.begins.is_none())
-            && self.groups.iter().all(is_group)
+            && self.groups.iter().all(is_valid_group)
             && tasks.clone().count() <= BATCH_MAX
             && self.templates().all(|(template, _)| template.within())
             && self.fits_a_record()
@@ -264,8 +267,8 @@ impl Submit {
     /// Whether each template fits in one journal record together with its tasks.
     fn fits_a_record(&self) -> bool {
         self.templates().all(|(template, tasks)| {
-            let own: usize = tasks.iter().map(TaskBody::weight).sum();
-            template.weight() + own <= TASK_BYTES_MAX
+            let bodies_bytes: usize = tasks.iter().map(TaskBody::weight).sum();
+            template.weight() + bodies_bytes <= TASK_BYTES_MAX
         })
     }
 }

@@ -1,4 +1,8 @@
-//! The file transfer protocol. Each stream of a bulk connection carries one request and its reply.
+//! The file transfer protocol, which runs on a separate "bulk" connection. Each stream carries one
+//! request and its reply.
+//!
+//! Large files are transferred in chunk groups. A group's proof is the part of the file's BLAKE3
+//! tree that verifies the group against the file's digest.
 //!
 //! A stream opens with `length u32` and a [`BulkRequest`] in postcard. The answer depends on the
 //! request:
@@ -60,40 +64,42 @@ pub const REQUEST_BYTES_MAX: usize = 16 + 32 * DIGESTS_PER_REQUEST_MAX;
 /// A request on a bulk stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BulkRequest {
-    /// Requests these contents.
+    /// Downloads these files.
     Get(Vec<Digest>),
-    /// Announces contents that the sender will send.
+    /// Uploads these files, whose data follows on the stream.
     Put(Vec<Digest>),
-    /// Asks which of these contents the receiver has.
+    /// Asks which of these files the receiver has.
     Have(Vec<Digest>),
-    /// Requests parts of large contents.
+    /// Downloads parts of a large file.
     Parts {
         /// The file to read.
         digest: Digest,
         /// The ranges of chunk groups to send with their proofs.
         groups: Vec<Groups>,
     },
-    /// Asks which other workers of the site have these large contents, or will have them soon.
+    /// Asks which other workers at the site have a large file, or will have it soon.
     SitePeers {
         /// The file that the worker needs.
         digest: Digest,
         /// The UDP port at which the asking worker serves files to the other workers; 0 if it does not.
         port: u16,
     },
-    /// Asks for other sources of these contents.
+    /// Asks for a URL from which the file can be fetched.
     SourceUrl(Digest),
-    /// Reports a URL of these contents.
+    /// Tells the receiver a URL from which the file can be fetched.
     PutSourceUrl(Digest, SourceUrl),
-    /// Asks for the proof of groups of large contents that come from elsewhere.
+    /// Asks for a proof, to verify chunk groups that come from another source.
     Proof {
         /// The file to verify.
         digest: Digest,
         /// The groups, at most [`PROOF_GROUPS_MAX`].
         groups: Groups,
     },
-    /// Opens the stream of small files that the receiver is about to request. Since version 9.
+    /// Opens a stream on which the sender pushes small files before they are requested. Since
+    /// version 9.
     Push,
-    /// Requests bytes of large contents without proofs, between a user and a master. Since version 10.
+    /// Downloads a byte range of a large file without proofs. Used between a user and a master.
+    /// Since version 10.
     Range {
         /// The file to read.
         digest: Digest,
@@ -102,11 +108,12 @@ pub enum BulkRequest {
         /// The number of requested bytes.
         bytes: u32,
     },
-    /// Offers large contents, which the receiver requests as ranges. Since version 10.
+    /// Offers a large file, which the receiver then downloads with `Range` requests. Since version
+    /// 10.
     Offer(FileRef),
-    /// Both sides connect a TCP stream. The next request follows, and its contents use that stream.
+    /// Sets up a TCP stream. Another request follows, and its file data is sent over that stream.
     OverTcp,
-    /// Offers the rest of large contents, if their upload was interrupted. Since version 12.
+    /// Resumes an interrupted upload of a large file. Since version 12.
     Resume(FileRef),
 }
 
@@ -136,9 +143,9 @@ impl SitePeer {
     /// Decodes an answer without its length prefix. Returns `None` for malformed input, trailing
     /// bytes or too many peers.
     pub fn decode(bytes: &[u8]) -> Option<Vec<SitePeer>> {
-        let (peers, left) = bounded_decoder::take::<Vec<SitePeer>>(bytes).ok()?;
-        let are_named = peers.iter().all(|peer| is_name(&peer.name));
-        (left == 0 && peers.len() <= SITE_PEERS_MAX && are_named).then_some(peers)
+        let (peers, trailing_bytes) = bounded_decoder::take::<Vec<SitePeer>>(bytes).ok()?;
+        let are_names_valid = peers.iter().all(|peer| is_name(&peer.name));
+        (trailing_bytes == 0 && peers.len() <= SITE_PEERS_MAX && are_names_valid).then_some(peers)
     }
 }
 
@@ -146,7 +153,7 @@ impl SitePeer {
 /// for each peer.
 pub const SITE_PEERS_BYTES_MAX: usize = 1 + SITE_PEERS_MAX * (NAME_BYTES_MAX + 24);
 
-/// Groups whose proof is asked for at once: 256 MiB of contents, a mebibyte of proof.
+/// Maximum number of groups in one proof request: 256 MiB of data, which needs 1 MiB of proof.
 pub const PROOF_GROUPS_MAX: u32 = 16 << 10;
 
 /// Maximum bytes in a proof: at most one parent node for each group, plus the ancestors of all the
@@ -168,7 +175,7 @@ impl BulkRequest {
     /// Returns `None` for malformed input, trailing bytes, or a request that exceeds a limit such
     /// as [`DIGESTS_PER_REQUEST_MAX`] or [`PARTS_PER_REQUEST_MAX`].
     pub fn decode(bytes: &[u8]) -> Option<BulkRequest> {
-        let (request, left) = bounded_decoder::take::<BulkRequest>(bytes).ok()?;
+        let (request, trailing_bytes) = bounded_decoder::take::<BulkRequest>(bytes).ok()?;
         let is_within = match &request {
             BulkRequest::Get(digests) | BulkRequest::Put(digests) | BulkRequest::Have(digests) => {
                 digests.len() <= DIGESTS_PER_REQUEST_MAX
@@ -183,7 +190,7 @@ impl BulkRequest {
             | BulkRequest::Push => true,
             BulkRequest::Offer(file) | BulkRequest::Resume(file) => file.bytes <= FILE_BYTES_MAX,
         };
-        (left == 0 && is_within).then_some(request)
+        (trailing_bytes == 0 && is_within).then_some(request)
     }
 
     /// Encodes a request with a length prefix.
@@ -216,12 +223,12 @@ pub fn decode_source_url(bytes: &[u8]) -> Option<SourceUrl> {
 ///
 /// # Panics
 /// Panics if the proof is longer than [`PROOF_BYTES_MAX`].
-pub fn encode_proof(pairs: &[u8]) -> Vec<u8> {
+pub fn encode_proof(proof: &[u8]) -> Vec<u8> {
     assert!(
-        pairs.len() <= PROOF_BYTES_MAX,
+        proof.len() <= PROOF_BYTES_MAX,
         "a proof is of as many groups as were asked for"
     );
-    framed(pairs)
+    framed(proof)
 }
 
 /// Prefixes `bytes` with their length as a little-endian `u32`.

@@ -1,4 +1,4 @@
-//! Frames between a replica of the catalog and its clients, and between replicas. Their contents
+//! The frames that catalog replicas exchange with their clients and with each other. Their contents
 //! are defined in [`catalog`](crate::catalog).
 
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ pub struct CatalogRequest {
     /// The request's number, chosen by the client; unique among its pending requests on this link.
     #[serde(rename = "ask")]
     pub id: u64,
-    /// The time that the client waits for the response. The catalog limits it.
+    /// How long the client waits for the response. The catalog caps this value.
     #[serde(rename = "wait")]
     pub timeout: Span,
     /// The requested operation.
@@ -24,12 +24,12 @@ pub struct CatalogRequest {
     pub operation: CatalogOperation,
 }
 
-/// An operation of the catalog.
+/// An operation that a client can request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatalogOperation {
-    /// Changes the directory. The id is missing only when a session is opened.
+    /// Changes the catalog's data. The id is `None` only for the command that opens a session.
     Command(Option<CommandId>, CatalogCommand),
-    /// Queries the directory.
+    /// Reads the catalog's data.
     Query(Query, Freshness),
     /// Waits for changes after a revision.
     Watch(Revision, Filter),

@@ -1,4 +1,7 @@
-//! Encodes and decodes frames.
+//! Encodes and decodes frames, converting them for older peers where necessary.
+//!
+//! A schema number identifies a payload's format. Tagged fields are named optional fields at the
+//! end of a payload (see `crate::tagged`).
 
 use crate::limits::{FRAME_BYTES_MAX, TASK_FRAME_BYTES_MAX};
 use crate::reason::Kinds;
@@ -8,10 +11,10 @@ use crate::wire::frames::{Frame, FrameKind};
 use crate::wire::{Answer, Startable, VERSIONS};
 use crate::{legacy, tagged_fields};
 
-/// Bytes before each payload: its length, its kind, its schema.
+/// The size of a frame header, which holds the payload's length, kind and schema.
 pub const HEADER_BYTES: usize = 8;
 
-/// The reason why bytes are not a frame.
+/// An error from decoding a frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The payload is longer than [`FRAME_BYTES_MAX`].
@@ -53,7 +56,7 @@ pub enum WireError {
 /// A validated frame header, whose payload length is safe to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Bytes of the payload, at most [`FRAME_BYTES_MAX`] unless it carries tasks.
+    /// The payload's length. At most [`FRAME_BYTES_MAX`], unless the frame carries tasks.
     pub bytes: u32,
     /// The kind of frame, which determines the payload's type.
     pub kind: FrameKind,
@@ -86,7 +89,7 @@ impl Header {
     }
 }
 
-/// Returns the greatest length of a payload.
+/// Returns the maximum payload length for a kind of frame.
 fn bytes_max(kind: FrameKind) -> usize {
     if matches!(kind, FrameKind::Submit | FrameKind::Assign) {
         TASK_FRAME_BYTES_MAX
@@ -105,7 +108,7 @@ impl Frame {
         self.encode_for(VERSIONS.1, buffer);
     }
 
-    /// Appends the frame as a peer that speaks `version` understands it.
+    /// Appends the frame in the format of wire `version`.
     ///
     /// # Panics
     /// Panics in the same case as [`Frame::encode`].
@@ -130,20 +133,20 @@ impl Frame {
 
     /// Appends the payload for a peer that reads tagged fields. Returns its kind and schema.
     fn encode_tagged(&self, version: u16, buffer: &mut Vec<u8>) -> (FrameKind, u16) {
-        let earlier = if version == TAGGED {
+        let downgraded = if version == TAGGED {
             legacy::v9::earlier_frame(self).or_else(|| legacy::sentences::earlier_frame(self))
         } else if version <= legacy::ELEVENTH_VERSION {
             legacy::v11::earlier_frame(self)
         } else {
             None
         };
-        let sent = earlier.as_ref().unwrap_or(self);
-        sent.encode_payload(buffer);
+        let outgoing = downgraded.as_ref().unwrap_or(self);
+        outgoing.encode_payload(buffer);
         if self.kind().has_tagged_fields() {
             return (self.kind(), TAGGED);
         }
-        if sent.kind() != self.kind() {
-            return (sent.kind(), legacy::frames::plain_schema(sent));
+        if outgoing.kind() != self.kind() {
+            return (outgoing.kind(), legacy::frames::plain_schema(outgoing));
         }
         match Trailer::of(self).filter(|_| version > TAGGED) {
             Some(trailer) => {
@@ -202,7 +205,8 @@ impl FrameKind {
     }
 }
 
-/// Decodes a payload that ends with tagged fields. A later release may add some to any kind.
+/// Decodes a payload that ends with tagged fields. Accepts them on every kind of frame, because a
+/// later release may add some.
 fn decode_tagged(kind: FrameKind, payload: &[u8]) -> Result<Frame, DecodeError> {
     let (mut frame, rest) = Frame::decode_payload(kind, payload)?;
     if !kind.has_tagged_fields() {
@@ -213,14 +217,14 @@ fn decode_tagged(kind: FrameKind, payload: &[u8]) -> Result<Frame, DecodeError> 
     Ok(frame)
 }
 
-/// The tagged fields that follow a payload whose released format had none.
+/// Tagged fields that are appended to a payload which was first released without any.
 #[derive(Debug, Default)]
 struct Trailer {
-    /// The types of the lines of an explanation, or of the notes of a page of workers.
+    /// The typed values for an explanation's lines, or for the notes in a worker list.
     kinds: Kinds,
-    /// The person who asks for a site's data.
+    /// Holds `FindData::person`.
     person: Option<String>,
-    /// What a site with a backlog can start.
+    /// Holds `Backlog::startable`.
     startable: Option<Startable>,
 }
 
@@ -231,7 +235,7 @@ tagged_fields!(Trailer {
 });
 
 impl Trailer {
-    /// Returns the fields of a frame, if it has any.
+    /// Returns the trailer for `frame`, or `None` if it needs none.
     fn of(frame: &Frame) -> Option<Trailer> {
         let kinds = if let Frame::ExplainReply(reply) = frame {
             Kinds::of(&reply.lines)
@@ -277,5 +281,6 @@ impl Trailer {
     }
 }
 
-/// The schema of payloads that end with tagged fields, and the first version that has it.
+/// The schema number of payloads that end with tagged fields. It is also the first wire version
+/// that supports them.
 const TAGGED: u16 = 9;

@@ -1,12 +1,15 @@
 //! The protocol for standbys, backups and fencing, which all deal with copies of a master's state.
 //!
+//! A standby is a second master that mirrors the primary's journal and files, and can take over. A
+//! deputy is a standby's account that has the project owner's rights.
+//!
 //! A message is `length u32` and a value in postcard. The dialer opens a stream with a
 //! [`CopyRequest`] and gets a [`Reply`]. What follows depends on the request:
 //!
 //! * `Mirror`: [`Signal`]s from the primary and [`Progress`] from the standby. On a second stream
 //!   the standby lists the digests that it has, and the primary sends [`CopyItem`]s.
 //! * `Backup`: [`CopyItem`]s, which are also the format of the file.
-//! * `Identify`: one byte from the foreman, if it serves a successor of this master.
+//! * `Identify`: the foreman sends one byte if it already serves a successor of this master.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -30,8 +33,8 @@ pub fn encode(message: &impl Serialize) -> Vec<u8> {
 
 /// Decodes a message without its length; `None` for malformed input or trailing bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let (message, left) = bounded_decoder::take(bytes).ok()?;
-    (left == 0).then_some(message)
+    let (message, trailing_bytes) = bounded_decoder::take(bytes).ok()?;
+    (trailing_bytes == 0).then_some(message)
 }
 
 /// The first message of a connection.
@@ -58,24 +61,24 @@ pub enum CopyRequest {
     DenyStandby(Digest),
     /// A foreman asks the master's process to identify itself.
     Identify,
-    /// A standby asks the primary to connect to it. Earlier releases close the connection on this
-    /// request and on the following ones.
+    /// A standby asks the primary to test that it can connect back. Earlier releases close the
+    /// connection on this variant and on all variants below it.
     CheckReach {
         /// The standby's host name.
         host: String,
-        /// The addresses that the standby would register as the primary.
+        /// The addresses that the standby would register after taking over.
         addresses: Vec<String>,
     },
     /// The owner is about to stop the primary, and the standby must not take over.
     PrepareStop,
-    /// A foreman opens no link, because the rules of its site exclude the project.
+    /// A foreman reports that it will not connect, because its site's rules exclude the project.
     ExcludedBySite,
-    /// The owner gives an owner's rights in this project to the account of an allowed standby.
-    /// [`CopyRequest::DenyStandby`] takes them back.
+    /// The owner makes an allowed standby's account a deputy. [`CopyRequest::DenyStandby`] revokes
+    /// this.
     AddDeputy(Digest),
 }
 
-/// The end of a mirror on a standby's disk.
+/// How much of a replication stream a standby has on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MirrorPosition {
     /// The replication stream that the standby has followed.
@@ -154,7 +157,7 @@ pub enum CopyRefusal {
     /// The primary cannot connect to the standby.
     #[error("the primary cannot connect to the standby")]
     Unreachable,
-    /// The catalog has not recorded a stop.
+    /// The catalog did not record that the primary is being stopped on purpose.
     #[error(
         "the catalog does not answer, so the standby would take over later; start its replicas"
     )]
@@ -179,7 +182,8 @@ pub struct Progress {
     pub items: u64,
 }
 
-/// One step of a copy. It is followed by `length u32` and that many bytes of payload.
+/// One item in a replication stream or backup. It is followed by `length u32` and that many bytes
+/// of payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyItem {
     /// The first item of a backup.
@@ -216,8 +220,8 @@ pub enum CopyItem {
     Record(Lsn),
     /// The last item of a backup, with the BLAKE3 digest of all items before it.
     End(Digest),
-    /// The keys of the deputies. It follows each [`CopyItem::Settings`], unless there are none, because
-    /// earlier releases do not know this item.
+    /// The deputies' keys. Follows each [`CopyItem::Settings`]. Omitted if there are no deputies,
+    /// because earlier releases do not know this item.
     Deputies(Vec<Digest>),
 }
 

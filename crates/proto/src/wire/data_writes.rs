@@ -1,4 +1,5 @@
-//! Requests to write outputs to a site's storage, and the rule for replacing a file there.
+//! Requests to write outputs to site storage (a directory or bucket that a site makes available),
+//! and the rule for replacing a file there.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use crate::{Digest, Epoch, MasterId, TaskId};
 /// to a foreman of that site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteData {
-    /// The number of the request, chosen by the sender; the reply repeats it.
+    /// A request id that the sender chooses and the reply echoes.
     pub ask: u64,
     /// The requesting master. A master fills this in for its users' requests.
     pub master: MasterId,
@@ -19,14 +20,14 @@ pub struct WriteData {
     pub person: Option<String>,
     /// The site and the path to write to.
     pub place: DataPlace,
-    /// The file; none asks whether the person may write there.
+    /// The file to write. `None` only checks whether the person may write there.
     pub write: Option<Box<FileWrite>>,
     /// An additional check of the storage, for a request without a file.
     pub check: Option<StorageCheck>,
 }
 
-/// A check of a site's storage that a user requests. The site reads a file's contents only if the
-/// file has lost Muster's version mark.
+/// A storage check that a user requests. The site reads a file's contents only if the `FileVersion`
+/// that was stored with the file is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageCheck {
     /// Whether the storage answers, and accepts the site's credentials.
@@ -43,13 +44,13 @@ pub struct FileWrite {
     pub version: FileVersion,
     /// Whether the file is executable.
     pub executable: bool,
-    /// Whether the sender has the contents for a receiver that lacks them.
+    /// Whether the receiver can fetch the file from the sender.
     pub sender_has_file: bool,
     /// If the site writes on behalf of another site, the bucket that its storage must match.
     pub bucket: Option<Digest>,
 }
 
-/// One version of a file in a site's storage. The site keeps it with the file.
+/// Identifies one version of a file in site storage. The site stores it with the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileVersion {
     /// The file's digest and size.
@@ -68,9 +69,9 @@ pub struct FileVersion {
 impl FileVersion {
     /// Returns whether this version should overwrite an `earlier` version from the same person.
     ///
-    /// A task overwrites a file that was written before its submit, as a repeated command would.
-    /// Two tasks that were open at the same time must not overwrite each other's files, because one
-    /// result would be lost silently.
+    /// A task overwrites a file that was written before the task was submitted, as a repeated
+    /// command would. Two tasks that were unfinished at the same time must not overwrite each
+    /// other's files, because one result would be lost silently.
     ///
     /// # Errors
     /// Fails if the existing version must be kept and has different contents.
@@ -91,7 +92,7 @@ impl FileVersion {
 /// The answer to a [`WriteData`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataWritten {
-    /// The number of the request.
+    /// The id of the request.
     pub ask: u64,
     /// The kind of the storage. On success, the request's file, if any, is now stored.
     pub result: Result<StorageKind, WriteFailure>,
@@ -100,9 +101,10 @@ pub struct DataWritten {
 /// The kind of a site's storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageKind {
-    /// A directory, which only its site reaches.
+    /// A directory, which only its own site can access.
     Directory,
-    /// An object store, which other sites may offer too: the digest of its bucket and path.
+    /// An object store, which other sites may offer too. Identified by the digest of its bucket and
+    /// path.
     Bucket(Digest),
 }
 

@@ -1,4 +1,5 @@
-//! The demand for workers: summaries of waiting tasks that are sent to pools.
+//! Summaries of waiting tasks. Pools, which start workers as batch jobs or over ssh, use them to
+//! decide which workers to start.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ use crate::resources::Resources;
 use crate::time::Span;
 use crate::{MasterId, TaskId, tagged_fields};
 
-/// The number of workers that the pools of a user or foreman can still start. The reply is [`Demand`].
+/// The number of workers that the sender's pools can still start. The reply is [`Demand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolCapacity {
     /// The number of workers, including workers that are already starting.
@@ -25,9 +26,9 @@ pub struct PoolCapacity {
 pub struct Demand {
     /// The waiting tasks, grouped by their requirements.
     pub tasks: Vec<WaitingTasks>,
-    /// The hosts that users have currently drained.
+    /// The hosts on which users have forbidden new tasks (`muster drain`).
     pub drained: Vec<String>,
-    /// The names of the latest jobs of pools, each with what its worker has offered.
+    /// Recent pool jobs by name, each with the resources and limits that its worker offered.
     pub samples: Vec<(String, WorkerLimits)>,
 }
 
@@ -48,11 +49,11 @@ pub struct WaitingTasks {
     pub count: u64,
     /// The required features, separated by spaces.
     pub features: String,
-    /// The counted resources that each task occupies at its worker.
+    /// The counted resources, such as licences, that each task occupies on its worker.
     pub counted: Counted,
     /// The share of a single GPU that each task uses, in thousandths; 0 for exclusive GPUs.
     pub gpu_share_milli: u32,
-    /// Whether `span` is the usual run time instead of the time limit.
+    /// Whether `span` is an estimated run time instead of a time limit.
     pub is_estimate: bool,
     /// The person who submitted the tasks, if that person was invited.
     pub submitter: Option<String>,
@@ -89,7 +90,7 @@ tagged_fields!(WaitingTasks {
 });
 
 impl WaitingTasks {
-    /// Whether the same new workers can take these and the `other` tasks.
+    /// Returns whether both groups have the same requirements for a worker.
     pub fn is_like(&self, other: &WaitingTasks) -> bool {
         self.resources == other.resources
             && self.time_limit() == other.time_limit()
@@ -102,7 +103,8 @@ impl WaitingTasks {
             && self.time_need == other.time_need
     }
 
-    /// Returns what [`WaitingTasks::is_like`] compares. It stays the same while the tasks wait.
+    /// Returns a copy with only the fields that [`WaitingTasks::is_like`] compares. These fields do
+    /// not change while the tasks wait.
     #[must_use]
     pub fn kind(&self) -> WaitingTasks {
         WaitingTasks {
@@ -127,11 +129,11 @@ impl WaitingTasks {
 
 impl Demand {
     pub(super) fn is_within(&self) -> bool {
-        let is_host =
+        let is_valid_host =
             |name: &String| name.len() <= HOST_BYTES_MAX && !name.contains(char::is_control);
         self.tasks.len() <= SHAPES_MAX
             && self.drained.len() <= DRAINS_MAX
-            && self.drained.iter().all(is_host)
+            && self.drained.iter().all(is_valid_host)
             && self.tasks.iter().all(WaitingTasks::is_within)
             && self.samples.len() <= WORKER_SAMPLES_MAX
             && self

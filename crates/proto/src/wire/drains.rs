@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::ids::MasterId;
 use crate::limits::{DRAINS_MAX, HOST_BYTES_MAX};
 
-/// Keeps a master's tasks off hosts or sites. A user sends a change to the master, which replies
-/// with all its windows and informs its foremen.
+/// Changes the drain windows that keep a master's tasks off hosts or sites. A user sends a change
+/// to the master, which replies with all its windows and informs its foremen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drains {
     /// The master whose tasks are affected. Ignored in a user's request.
@@ -42,11 +42,11 @@ pub struct DrainWindow {
 
 impl Drains {
     pub(super) fn is_within(&self) -> bool {
-        let is_named = |window: &DrainWindow| {
+        let has_valid_name = |window: &DrainWindow| {
             let name = &window.name;
             name.len() <= HOST_BYTES_MAX && !name.contains(char::is_control)
         };
-        self.windows.len() <= DRAINS_MAX && self.windows.iter().all(is_named)
+        self.windows.len() <= DRAINS_MAX && self.windows.iter().all(has_valid_name)
     }
 
     /// Applies the change to the current `windows`.
@@ -55,12 +55,12 @@ impl Drains {
         match self.change {
             DrainChange::All => windows.clone_from(&self.windows),
             DrainChange::Remove if self.windows.is_empty() => windows.clear(),
-            DrainChange::Remove => windows.retain(|known| !names().any(|name| *name == known.name)),
+            DrainChange::Remove => windows.retain(|existing| !names().any(|name| *name == existing.name)),
             DrainChange::Add => {
-                windows.retain(|known| !names().any(|name| *name == known.name));
+                windows.retain(|existing| !names().any(|name| *name == existing.name));
                 windows.extend(self.windows.iter().cloned());
-                let more = windows.len().saturating_sub(DRAINS_MAX);
-                windows.drain(..more);
+                let excess = windows.len().saturating_sub(DRAINS_MAX);
+                windows.drain(..excess);
             }
         }
     }

@@ -1,4 +1,8 @@
-//! The frames and their payloads.
+//! The list of all frames, and the core payloads.
+//!
+//! A child (worker or foreman) receives tasks from its parent (foreman or master). A shape is one
+//! worker's cores, memory, disk and GPUs. A pool starts workers as batch jobs or over ssh. A
+//! reserve is a set of waiting tasks that a site may start while its master is unreachable.
 
 use std::sync::Arc;
 
@@ -45,7 +49,7 @@ use crate::wire::take_over::{CopyStarted, RaiseEpoch};
 use crate::wire::task_states::{DescribeQueue, QueryStates, QueueInfo, TaskStates};
 use crate::{Capabilities, tagged_fields};
 
-/// Lists the frames once: their numbers, their enum, their codec.
+/// Generates `FrameKind`, `Frame` and their codec from one list of names and numbers.
 macro_rules! frames {
     ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
         /// The kind of a frame. The numbers are part of the wire format, and are never reused.
@@ -59,7 +63,7 @@ macro_rules! frames {
             /// Every kind, by number.
             pub const ALL: &'static [FrameKind] = &[$(FrameKind::$name,)*];
 
-            /// The kind of this number.
+            /// Returns the kind with this number.
             pub fn of(number: u16) -> Option<FrameKind> {
                 match number {
                     $($number => Some(FrameKind::$name),)*
@@ -68,7 +72,7 @@ macro_rules! frames {
             }
         }
 
-        /// A frame, decoded.
+        /// A decoded frame.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Frame {
             $($(#[$doc])* $name($name),)*
@@ -109,7 +113,7 @@ macro_rules! frames {
 }
 
 frames! {
-    /// Opens a link, both ways.
+    /// The first frame that each side sends on a link.
     Hello = 1,
     /// The capacity of a child.
     Offer = 2,
@@ -121,9 +125,9 @@ frames! {
     Ack = 5,
     /// Cancels attempts.
     Cancel = 6,
-    /// The attempts that a child holds, on every new link.
+    /// Lists the attempts that a child holds. Sent on every new link.
     Inventory = 7,
-    /// Attempts that began to run, where the parent watches for stragglers or spaces starts.
+    /// Reports started attempts, if the parent needs them to detect stragglers or to pace starts.
     Started = 8,
     /// Templates that will not be referred to again.
     RetireTemplates = 9,
@@ -141,27 +145,27 @@ frames! {
     Trust = 15,
     /// Identifies the current process of a master. Since version 5.
     MasterProcess = 16,
-    /// Attempts to return if they have not begun. Since version 6.
+    /// Asks a child to return attempts that have not started. Since version 6.
     Recall = 17,
-    /// The workers and the time of pools. Since version 8.
+    /// Pool sizes and batch job times. Since version 8.
     Pools = 18,
-    /// A master has started on a copy of a state. Since version 9.
+    /// A master has started from a copy of its state. Since version 9.
     CopyStarted = 19,
     /// The epoch that a master needs after a takeover. Since version 9.
     RaiseEpoch = 20,
     /// Attempts to checkpoint, if possible, and return. Since version 9.
     Vacate = 21,
-    /// Asks for, or permits, speculative runs of tasks with limits. Since version 9.
+    /// Requests or permits speculative copies of tasks whose starts are limited. Since version 9.
     Speculate = 22,
-    /// The project of a master. Since version 9.
+    /// The name and owner of a master's project. Since version 9.
     ProjectInfo = 23,
     /// A child's current activity. Since version 9.
     Activity = 24,
     /// The tasks that wait for a slot at a site. Since version 10.
     Backlog = 25,
-    /// The attempts that the end of a batch job has cut short. Since version 10.
+    /// Attempts that were interrupted because their batch job ended. Since version 10.
     JobEnded = 26,
-    /// The catalog, and the address from which the receiver is seen. Since version 10.
+    /// The catalog's addresses, and the receiver's address as the sender sees it. Since version 10.
     Addresses = 27,
     /// New tasks from a user.
     Submit = 32,
@@ -195,9 +199,9 @@ frames! {
     RetryTasks = 46,
     /// The new numbers of retried tasks. Since version 3.
     Retried = 47,
-    /// Cancels tasks that do not run. Since version 3.
+    /// Cancels tasks that are still waiting at the master. Since version 3.
     CancelWaiting = 48,
-    /// Times in which a master's tasks are kept away from hosts. Since version 3.
+    /// Periods during which a master's tasks are kept off certain hosts. Since version 3.
     Drains = 49,
     /// Looks up a file in a site's storage. Since version 5.
     FindData = 50,
@@ -223,7 +227,7 @@ frames! {
     InspectReply = 60,
     /// The reply to a [`Frame::Submit`] with keys. Since version 10.
     KeyedTasks = 61,
-    /// Releases the keys of tasks. Since version 10.
+    /// Releases the idempotency keys of tasks. Since version 10.
     ReleaseKeys = 62,
     /// The reply to [`Frame::ReleaseKeys`].
     KeysReleased = 63,
@@ -233,7 +237,7 @@ frames! {
     CatalogCancel = 65,
     /// The response of the catalog.
     CatalogResponse = 66,
-    /// Opens a link between two replicas of the catalog, both ways.
+    /// The first frame that each side sends between two catalog replicas.
     ReplicaHello = 67,
     /// A Raft message between replicas.
     RaftMessage = 68,
@@ -245,7 +249,7 @@ frames! {
     WriteData = 71,
     /// The reply to [`Frame::WriteData`].
     DataWritten = 72,
-    /// The paths of inputs that are site data. Since version 10.
+    /// The paths of inputs that come from site storage. Since version 10.
     DataPaths = 73,
     /// Changes a site's reserve. Since version 12.
     Reserve = 74,
@@ -255,11 +259,12 @@ frames! {
     UpdateTasks = 76,
     /// The reply to [`Frame::UpdateTasks`].
     Updated = 77,
-    /// Attempts whose options have changed. Earlier versions than 12 get a [`Frame::Recall`] instead.
+    /// Attempts whose options have changed. Peers before version 12 get a [`Frame::Recall`]
+    /// instead.
     Revise = 78,
-    /// Rows of a foreman's ledger. Since version 12.
+    /// Rows from a foreman's usage ledger. Since version 12.
     UsageRows = 79,
-    /// The task in which a command runs. Since version 12.
+    /// Identifies the task inside which a client command is running. Since version 12.
     CallingTask = 80,
 }
 
@@ -276,10 +281,10 @@ pub struct Hello {
 
 /// The capacity of a child: the number of workers of each shape. Replaces the previous offer.
 ///
-/// An offer without shapes asks for nothing new: its sender is leaving.
+/// A child that is shutting down sends an offer without shapes, so that it gets no new tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
-    /// The host, for preferred hosts and block lists.
+    /// The child's host name, which is matched against preferred and excluded hosts.
     pub host: String,
     /// Shapes and how many workers have each.
     pub shapes: Vec<(Resources, u32)>,
@@ -288,7 +293,7 @@ pub struct Offer {
     /// The task features that the child supports. For a foreman, the features that both it and at
     /// least one of its children support.
     pub capabilities: Capabilities,
-    /// The different workers that have features.
+    /// The distinct kinds of worker that have features.
     pub featured: Vec<crate::features::FeaturedWorker>,
     /// The sites of the foremen below the sender, at any depth.
     pub sites: Vec<String>,
@@ -299,8 +304,8 @@ pub struct Offer {
     /// Whether a foreman's disk is full. Its masters then release the files that they only cache
     /// there.
     pub is_disk_full: bool,
-    /// A hash of a worker's user and search paths. Workers of a host that differ in these may not
-    /// find the same programs, and count as different hosts.
+    /// A hash of a worker's user and search paths. Workers on one host with different hashes may
+    /// find different programs, so they count as different hosts.
     pub search_paths: u64,
     /// The reserve that a foreman asks for, if its rules allow one.
     pub reserve: Option<Box<ReserveOffer>>,
@@ -330,15 +335,15 @@ pub struct Assign {
     pub master: MasterId,
     /// The master's epoch. A frame with a lower epoch than previously seen is fenced off.
     pub epoch: Epoch,
-    /// Templates the tasks refer to and the link has not carried before.
+    /// The templates for `tasks` that have not been sent on this link before.
     pub templates: Vec<(TemplateId, Arc<Template>)>,
     /// The newly leased tasks.
     pub tasks: Vec<Assigned>,
-    /// The subset of `tasks` that needs workers which are scarce in the federation. A site that has
-    /// only such workers cannot tell that they are scarce.
+    /// The subset of `tasks` that needs a kind of worker that is scarce across all sites. A site
+    /// cannot tell this itself, because all of its own workers may be of that kind.
     pub scarce: Vec<TaskId>,
-    /// What each person's tasks occupy at other sites, so that a foreman shares its site by the usage
-    /// of the whole project. The owner's name is empty. Replaces the previous list.
+    /// The resources that each person's tasks occupy at other sites, so that the foreman can base
+    /// fair sharing on project-wide usage. The owner has an empty name. Replaces the previous list.
     pub usage_elsewhere: Vec<(String, Resources)>,
 }
 
@@ -353,7 +358,8 @@ tagged_fields!(Assign {
 pub struct Assigned {
     /// The task's number at its master.
     pub task: TaskId,
-    /// The number of the attempt; of the frame's epoch unless it was adopted from an earlier one.
+    /// The attempt number. Its epoch is the frame's, unless the attempt was adopted from an earlier
+    /// epoch.
     #[serde(rename = "round")]
     pub attempt_no: AttemptNo,
     /// The task's template, sent in this frame or earlier on the link.
@@ -362,7 +368,7 @@ pub struct Assigned {
     pub body: TaskBody,
 }
 
-/// Attempts that ended, all of one master.
+/// Reports finished attempts that all belong to one master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reports {
     /// The master that owns the tasks.
@@ -386,7 +392,8 @@ pub struct Ack {
     pub attempts: Vec<(TaskId, AttemptNo)>,
 }
 
-/// Attempts that are told to exit. Each is reported: with what it has saved, or as lost if it did not run.
+/// Tells attempts to exit. The child reports each attempt with the files that it saved, or as lost
+/// if it never ran.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stop {
     /// The master that owns the tasks.
@@ -414,12 +421,13 @@ pub struct Cancel {
     pub attempts: Vec<(TaskId, AttemptNo)>,
 }
 
-/// A part of what a child holds. Its unacknowledged reports precede it on the link.
+/// One page of the list of attempts and files that a child holds. The child sends its
+/// unacknowledged reports first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
     /// The unfinished attempts that are leased to the child.
     pub held: Vec<HeldAttempt>,
-    /// Whether this is the last part.
+    /// Whether this is the last page.
     pub last: bool,
     /// Whether the inventory is authoritative, so that unlisted attempts are gone. A foreman that
     /// has just started waits for its workers first.
@@ -428,7 +436,8 @@ pub struct Inventory {
     pub retained: Vec<(MasterId, Digest)>,
     /// The unused entries of a foreman's reserves.
     pub reserved: Vec<AttemptId>,
-    /// Runs that a site has lost while its master was away. They precede the site's results.
+    /// Attempts that the site lost while its master was unreachable. They precede the site's
+    /// results.
     pub lost: Vec<(AttemptId, crate::outcome::Loss)>,
 }
 
@@ -448,8 +457,8 @@ pub struct HeldAttempt {
     /// The attempt's run time, including the run time of its checkpoint; zero if it has not
     /// started.
     pub run_time: Span,
-    /// The checksum of the predecessors' results that the attempt used, if its task was leased
-    /// ahead.
+    /// The checksum of the predecessors' results that the attempt used, if it was leased before
+    /// they had finished.
     pub basis: Basis,
 }
 
@@ -470,8 +479,8 @@ pub struct TimeLeft {
     pub span: Span,
 }
 
-/// Identifies one process of a master. Two processes with copies of one state have the same master
-/// and epoch.
+/// Identifies one master process. The master id and epoch alone are not enough, because two
+/// processes can start from copies of the same state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MasterProcess {
     /// Identifies the master's state, including all copies of it.
@@ -510,7 +519,8 @@ pub enum Retention {
     Freed,
 }
 
-/// New tasks. A repeated `(session, sequence)` is answered as the first was, and adds nothing.
+/// Submits new tasks. Repeating a `(session, sequence)` adds nothing, and returns the original
+/// reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Submit {
     /// Drawn at random by the submitting command.
@@ -521,15 +531,18 @@ pub struct Submit {
     pub template: Arc<Template>,
     /// The new tasks, all of which use `template`.
     pub tasks: Vec<TaskBody>,
-    /// Starts the template's submit afresh: the master forgets which tasks belonged to it, and
-    /// stores these opaque bytes with it for the client. See `limits::SUBMIT_NOTE_BYTES_MAX`.
+    /// If set, the submit that the template names starts afresh: the master forgets which tasks
+    /// belonged to it, and stores these opaque client bytes with it. See
+    /// `limits::SUBMIT_NOTE_BYTES_MAX`.
     pub begins: Option<Vec<u8>>,
-    /// The tasks' rows in their ensemble. If empty, the tasks follow the last row of their submit.
+    /// The tasks' rows in the submit's parameter table. If empty, numbering continues after the
+    /// last row.
     pub rows: Vec<Rows>,
-    /// If not empty, no task is added. These failed tasks get the inputs of `tasks` for their retry.
+    /// If not empty, no task is added. Instead, these failed tasks get the inputs in `tasks` for
+    /// their retry.
     pub amends: Vec<TaskId>,
-    /// Tasks with several templates or with keys, instead of `tasks`. After a crash, the answer to
-    /// a repeated submit without keys may count only the first groups.
+    /// Used instead of `tasks` if the tasks have several templates or idempotency keys. After a
+    /// crash, the reply to a repeated submit without keys may count only the first groups.
     pub groups: Vec<TaskGroup>,
 }
 
@@ -577,16 +590,16 @@ impl Submit {
     }
 }
 
-/// The answer to a submit, when its tasks are durable.
+/// The reply to a submit, sent once its tasks are durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submitted {
     /// The submit's sequence.
     pub sequence: u64,
-    /// The first task's number (the others follow) and how many there are.
+    /// The first task id and the number of tasks. The ids are consecutive.
     pub result: Result<(TaskId, u32), SubmitRefusal>,
 }
 
-/// The reason why a request of a user was refused.
+/// Why a master refused a submit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum SubmitRefusal {
     /// The journal cannot be written.
@@ -609,7 +622,8 @@ pub enum SubmitRefusal {
     /// The task numbers are used up.
     #[error("task numbers would exceed the limit of {TASK_NUMBER_MAX}: start a new project")]
     NoNumbers,
-    /// A person who may take only their own results names an output of this task. Since version 10.
+    /// The submitter asked for an output of this task, but may only use their own results. Since
+    /// version 10.
     #[error("{0} is another person's task, and only that person may use its output files")]
     OutputOfOthers(TaskId),
 }
@@ -696,10 +710,10 @@ pub struct Explain {
     pub subject: ExplainSubject,
 }
 
-/// The subject of a question.
+/// What an `Explain` request asks about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExplainSubject {
-    /// The history and the state of a task. Only its master knows.
+    /// A task's history and state. Only its master can answer.
     Task(TaskId),
     /// A file: where it is, what needs it, and how often it was transferred.
     File(Digest),
@@ -718,15 +732,16 @@ pub struct ExplainReply {
 }
 
 impl ExplainReply {
-    /// Builds a reply from as much of `lines` and `last` as fits in one frame.
+    /// Builds a reply from `lines` followed by `last`, truncating `lines` so that the reply fits in
+    /// one frame.
     #[must_use]
     pub fn cut(
         lines: Vec<Sentence<Explanation>>,
         last: Vec<Sentence<Explanation>>,
     ) -> ExplainReply {
-        let room = EXPLAINED_MAX.saturating_sub(last.len());
+        let lines_max = EXPLAINED_MAX.saturating_sub(last.len());
         ExplainReply {
-            lines: lines.into_iter().take(room).chain(last).collect(),
+            lines: lines.into_iter().take(lines_max).chain(last).collect(),
         }
     }
 }

@@ -13,10 +13,10 @@ use crate::reason::{Explanation, HasSentence, Sentence};
 use crate::tagged_fields;
 use crate::task_set::TaskRange;
 
-/// A read-only query from a monitoring view.
+/// A read-only query from a monitoring client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inspect {
-    /// The number of the question, chosen by the sender; the reply repeats it.
+    /// A request id that the sender chooses and the reply echoes.
     pub ask: u64,
     /// The data that the sender asks for.
     pub question: Question,
@@ -25,36 +25,38 @@ pub struct Inspect {
 /// The reply to an [`Inspect`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InspectReply {
-    /// The number of the question.
+    /// The id of the request.
     pub ask: u64,
     /// The requested data, or `Unavailable`.
     pub answer: Answer,
 }
 
-/// What a view asks for.
+/// The data that a client asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Question {
-    /// The [`Overview`]. The master asks no site for it.
+    /// The [`Overview`], which the master builds without contacting any site.
     Overview,
     /// The workers at any depth. The query is forwarded to foremen.
     Workers {
-        /// The master whose tasks are named. Users leave it out: they ask the master itself.
+        /// The master whose tasks are listed. `None` in a user's request, which goes to that master
+        /// directly.
         master: Option<MasterId>,
         /// The last worker of the previous page.
         after: Option<WorkerKey>,
     },
-    /// The first tasks of a range that may be in a phase. Only workers know whether a leased task
-    /// runs, so it is listed as queued, as staging and as running.
+    /// A page of the tasks in a range that may be in this phase. A leased task matches queued,
+    /// staging and running, because only its worker knows which applies.
     Tasks(TaskRange, Phase),
-    /// The first tasks of a range that wait in the same queue as the given task.
+    /// A page of the tasks in a range that wait in the same queue as the given task.
     TasksQueuedWith(TaskRange, TaskId),
     /// The largest groups of tasks that have failed with the same message.
     Failures,
-    /// The first samples of the load that end after this time in milliseconds since 1970.
+    /// A page of the load samples that end after this time, in milliseconds since 1970.
     History(u64),
     /// The lines of the event log that follow a position.
     Events(LogPosition),
-    /// The ledger's sums from an hour on, after skipping a number of accounts. Since version 12.
+    /// Usage totals by account. The fields are the first hour to include and the number of accounts
+    /// to skip. Since version 12.
     Usage(u64, u64),
 }
 
@@ -67,7 +69,8 @@ pub enum Answer {
     Overview(Box<Overview>),
     /// A page of workers.
     Workers(Box<WorkerPage>),
-    /// A [`TaskRecord`](crate::logs::task_record::TaskRecord) in a line of JSON for each task, in order.
+    /// One JSON-encoded [`TaskRecord`](crate::logs::task_record::TaskRecord) for each task, in
+    /// order.
     Tasks(Vec<String>),
     /// The size of each group, and the record of its first task.
     Failures(Vec<(u64, String)>),
@@ -75,20 +78,22 @@ pub enum Answer {
     History(Vec<LoadSample>),
     /// Lines of the event log.
     Events(EventLines),
-    /// A page of the ledger's accounts; empty after the last account.
+    /// A page of usage totals by account. Empty after the last account.
     Usage(Vec<(crate::usage::UsageAccount, crate::usage::Usage)>),
 }
 
-/// What a master knows of its project without asking its sites.
+/// A project summary that uses only the master's own state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overview {
     /// The master's time in milliseconds since 1970.
     pub at_ms: u64,
-    /// The master's status, without the replies of foremen and without the links to workers.
+    /// The master's status, without replies from foremen or links to workers.
     pub status: StatusReply,
-    /// The oldest submits with open tasks, and the latest ones; in the order of their tasks.
+    /// The oldest submits that have unfinished tasks, plus the most recent submits, ordered by task
+    /// id.
     pub submits: Vec<SubmitProgress>,
-    /// The first queues of tasks that wait at the master, and the first blocked ones behind them.
+    /// The master's frontmost queues of waiting tasks, followed by the frontmost blocked queues
+    /// among the rest.
     pub queues: Vec<WaitingQueue>,
 }
 
@@ -146,7 +151,8 @@ impl HasSentence for WaitingQueue {
     }
 }
 
-/// The end of a line of the event log. It stays valid when the older half of the log is dropped.
+/// A cursor at the end of a line in the event log. It stays valid when the older half of the log is
+/// dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPosition {
     /// The offset just after the line; 0 for the beginning of the log.
@@ -164,7 +170,8 @@ pub struct EventLines {
     pub text: String,
     /// The position after `text`, from which the next query continues.
     pub end: LogPosition,
-    /// Whether the log no longer has the given position, so that these are its first lines.
+    /// Whether the requested position was no longer in the log, so that `text` starts at the
+    /// beginning.
     pub is_restart: bool,
     /// Whether `text` reaches the current end of the log.
     pub is_last: bool,

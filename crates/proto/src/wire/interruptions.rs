@@ -1,10 +1,11 @@
-//! Frames about attempts that run too long, or at a site that is needed for something else.
+//! Frames that move running attempts elsewhere, or start speculative copies of slow attempts.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AttemptNo, MasterId, TaskId};
 
-/// Attempts that are to run elsewhere. Each is reported: with a new checkpoint, or as lost.
+/// Tells a child to interrupt attempts so that they can run elsewhere. The child reports each
+/// attempt either with a new checkpoint or as lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vacate {
     /// The master that owns the tasks.
@@ -16,7 +17,8 @@ pub struct Vacate {
 /// A foreman's request to start speculative copies of slow attempts, or the master's reply with the
 /// permitted attempts.
 ///
-/// Used if a submit limits its starts, because only the master can count them.
+/// Permission is needed only if the user has limited how the tasks start, because only the master
+/// can count starts across all sites.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Speculate {
     /// The master that owns the tasks.

@@ -1,11 +1,14 @@
-//! Reports of batch jobs that ended while tasks were running, with the batch system's reason (S2).
+//! Reports that a worker's batch job ended while tasks were running, and why. They let the master
+//! fail a task that no job can finish, instead of retrying it for ever (guarantee S2).
+//!
+//! A pool is the component that submits these jobs.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AttemptNo, MasterId, TaskId};
 use crate::time::Span;
 
-/// Why a batch job has ended. New variants go to the end.
+/// Why a batch job ended. Append new variants, because their order is part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobEndCause {
@@ -20,7 +23,7 @@ pub enum JobEndCause {
 }
 
 impl JobEndCause {
-    /// Every cause with the name of its losses in status and reports.
+    /// Every cause, with its name in status output and reports.
     pub const ALL: [(JobEndCause, &'static str); 4] = [
         (JobEndCause::TimeLimit, "job_time_limit"),
         (JobEndCause::Memory, "job_memory"),
@@ -34,7 +37,7 @@ impl JobEndCause {
     }
 }
 
-/// The end of a worker's job.
+/// Why a worker's batch job ended, and what its limits were.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct JobEnd {
     /// Why the job ended.
@@ -45,8 +48,8 @@ pub struct JobEnd {
     pub memory_bytes: u64,
 }
 
-/// The attempts of one master that ran in a job at its end. The parent of the worker sends it when
-/// it knows the cause, before or after the reports of their losses.
+/// Lists one master's attempts that were running when a job ended. The worker's parent sends it
+/// once it knows the cause, which may be before or after it reports the attempts as lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobEnded {
     /// The master that owns the tasks.
@@ -65,7 +68,7 @@ pub struct JobEnded {
     pub attempts: Vec<CutAttempt>,
 }
 
-/// An attempt that ran at the end of a job.
+/// An attempt that was interrupted because its job ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CutAttempt {
     /// The task's number at its master.
@@ -78,7 +81,7 @@ pub struct CutAttempt {
     pub run_time: Span,
 }
 
-/// The reason that a pool has learned for the end of one of its jobs.
+/// A pool's report of why one of its jobs ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedPoolJob {
     /// The name of the job.
@@ -87,7 +90,7 @@ pub struct EndedPoolJob {
     pub cause: JobEndCause,
 }
 
-/// The limits of a pool's jobs that the pool may raise for a task.
+/// Says which job limits a pool may raise for a task that needs more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrowablePool {
     /// The name of the pool.

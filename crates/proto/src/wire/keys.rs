@@ -1,27 +1,29 @@
-//! The keys by which a restarted application finds its tasks at a master (U3).
+//! Idempotency keys, by which a restarted application finds its earlier tasks at a master. Each key
+//! has one result, even across restarts (guarantee U3).
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::TaskId;
 
-/// The key of a submitted task, with the client's digests of the task. The master compares the
-/// inputs itself.
+/// A task's key, with digests that show whether the task has changed. They do not cover the inputs,
+/// which the master compares itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkKey {
     /// The digest of the key and the category. Each person has a separate key namespace.
     pub name: [u8; 16],
     /// The digest of the command, the variables, the outputs and the software.
     pub identity: u64,
-    /// The digest of all other options. They matter only while the earlier task is open.
+    /// The digest of all other options. It is compared only while the earlier task with this key is
+    /// unfinished.
     pub options: u64,
 }
 
-/// The reply to a submit with keys, when its tasks are durable.
+/// The reply to a submit with keys, sent once its tasks are durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyedTasks {
-    /// The submit's sequence.
+    /// The sequence number of the submit.
     pub sequence: u64,
-    /// The task of each key: an earlier one, or a new one.
+    /// For each key, the existing task that was reused or the new task.
     pub tasks: Vec<TaskId>,
 }
 
@@ -34,6 +36,6 @@ pub struct ReleaseKeys {
     pub includes_delivered: bool,
 }
 
-/// The reply to [`ReleaseKeys`], when the release is durable.
+/// The reply to [`ReleaseKeys`], sent once the release is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeysReleased {}

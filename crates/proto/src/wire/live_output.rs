@@ -1,4 +1,4 @@
-//! Output of running tasks.
+//! Frames for reading a task's output while it runs.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,9 +9,9 @@ use crate::path::RelPath;
 /// reply takes the same route back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOutput {
-    /// The number of the request, chosen by the sender and used once on a link; the reply repeats it.
+    /// A request id, unique on its link, that the sender chooses and the reply echoes.
     pub ask: u64,
-    /// The master of the task. Users leave it out: they ask the master itself.
+    /// The task's master. `None` in a user's request, which goes to that master directly.
     pub master: Option<MasterId>,
     /// The task whose output is read.
     pub task: TaskId,
@@ -35,7 +35,7 @@ pub enum OutputSource {
 /// The answer to a [`ReadOutput`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOutputReply {
-    /// The number of the request.
+    /// The id of the request.
     pub ask: u64,
     /// The output, or the reason why there is none.
     pub seen: Result<OutputChunk, OutputUnavailable>,
@@ -49,7 +49,8 @@ pub struct OutputChunk {
     pub attempt_no: AttemptNo,
     /// The byte offset of the chunk.
     pub at: u64,
-    /// The part, at most [`OUTPUT_CHUNK_BYTES_MAX`](crate::limits::OUTPUT_CHUNK_BYTES_MAX) bytes; empty at the end.
+    /// The data, at most [`OUTPUT_CHUNK_BYTES_MAX`](crate::limits::OUTPUT_CHUNK_BYTES_MAX) bytes.
+    /// Empty at the end of the output.
     pub bytes: Vec<u8>,
 }
 
@@ -66,8 +67,8 @@ pub enum OutputUnavailable {
     NoFile,
 }
 
-/// Asks for the outcome of any person's task, without marking it as delivered. Replaces the link's
-/// watch.
+/// Subscribes to the outcome of a task, regardless of its submitter, without marking it as
+/// delivered. Replaces any `Watch` on the link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follow {
     /// The task whose outcome is wanted.

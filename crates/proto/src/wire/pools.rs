@@ -1,4 +1,5 @@
-//! The summaries of pools, which foremen send to their parents.
+//! Status reports about pools, which foremen send to their parents. A pool starts workers as batch
+//! jobs or over ssh.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,16 +10,17 @@ use crate::peer::is_name;
 use crate::reason::{HasSentence, Note, NoteKind, Sentence};
 use crate::tagged_fields;
 
-/// The pools that the sender knows. Replaces its previous frame.
+/// The state of the pools that the sender knows. Replaces the sender's previous report.
 ///
-/// A foreman sends all pools of its site. The process that starts the jobs of pools sends their times, without workers.
+/// A foreman reports all pools at its site. The process that submits the pools' jobs reports their
+/// job times, but no worker counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pools {
     /// One summary for each pool; at most [`POOLS_MAX`].
     pub pools: Vec<PoolSummary>,
     /// Why pools start no workers; at most [`POOL_NOTES_MAX`].
     pub notes: Vec<PoolNote>,
-    /// The names of the paused pools of a process that starts jobs.
+    /// The names of the paused pools, if the sender is the process that submits jobs.
     pub paused: Vec<String>,
     /// The sender's latest jobs that ended for a known reason; at most [`BATCH_MAX`].
     pub ended: Vec<EndedPoolJob>,
@@ -28,13 +30,13 @@ pub struct Pools {
     pub retiring: Vec<String>,
     /// The size that each running pool may reach; at most [`POOLS_MAX`].
     pub limits: Vec<super::PoolLimit>,
-    /// The time of all batch jobs so far, by the id of their pool; at most [`POOLS_MAX`].
+    /// The total batch job usage so far, by pool id; at most [`POOLS_MAX`].
     pub paid: Vec<(String, crate::usage::Usage)>,
     /// The pools whose jobs have been pending for a while; at most [`POOLS_MAX`].
     pub pending: Vec<PendingJobs>,
 }
 
-/// The jobs of a pool that wait in the batch system's queue.
+/// A pool's jobs that are waiting in the batch system's queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingJobs {
     /// The pool's name.
@@ -43,7 +45,7 @@ pub struct PendingJobs {
     pub jobs: u64,
     /// How long the oldest job has waited.
     pub age: crate::Span,
-    /// The reasons in the words of the batch system, for example `AssocGrpCPUMinutesLimit`.
+    /// The reasons that the batch system gives, for example `AssocGrpCPUMinutesLimit`.
     pub reason: String,
 }
 
@@ -57,7 +59,8 @@ tagged_fields!(Pools {
 /// The reason why pools start no workers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolNote {
-    /// The kind of tasks that no pool of the sender can run; none if the note is about all tasks.
+    /// The kind of task that none of the sender's pools can run. `None` if the note applies to all
+    /// tasks.
     pub tasks: Option<WaitingTasks>,
     /// The reason, which names site and pool.
     #[serde(rename = "text")]
@@ -77,7 +80,7 @@ impl HasSentence for PoolNote {
 }
 
 impl PoolNote {
-    /// Creates a note about a kind of tasks, or about all.
+    /// Creates a note about tasks like `tasks`, or about all tasks if it is `None`.
     pub fn new(tasks: Option<&WaitingTasks>, kind: NoteKind) -> PoolNote {
         PoolNote {
             tasks: tasks.map(WaitingTasks::kind),
@@ -116,7 +119,7 @@ impl Pools {
     }
 }
 
-/// The workers of a pool, and the time that its jobs took.
+/// A pool's current size and accumulated job time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolSummary {
     /// The site that the pool belongs to.
@@ -156,7 +159,7 @@ pub struct PoolTime {
 }
 
 impl PoolSummary {
-    /// Adds the numbers of another summary of the same pool.
+    /// Adds the counts from another summary for the same pool.
     pub fn merge(&mut self, other: &PoolSummary) {
         let (size, time) = (&mut self.size, &mut self.time);
         size.workers = size.workers.saturating_add(other.size.workers);
@@ -170,7 +173,7 @@ impl PoolSummary {
     }
 }
 
-/// Returns the name of a worker's job. The workers of a job with several nodes are `JOB.NODE`.
+/// Returns the job name for a worker name. In a multi-node job, workers are named `JOB.NODE`.
 pub fn job_of_worker(name: &str) -> &str {
     let split = name
         .rsplit_once('.')
@@ -188,7 +191,7 @@ pub fn pool_of_worker(name: &str) -> Option<&str> {
 
 /// Whether a peer's summaries are within their limits.
 pub(super) fn are_within(pools: &[PoolSummary]) -> bool {
-    let is_named =
+    let has_valid_names =
         |pool: &PoolSummary| is_name(&pool.site) && (pool.name.is_empty() || is_name(&pool.name));
-    pools.len() <= POOLS_MAX && pools.iter().all(is_named)
+    pools.len() <= POOLS_MAX && pools.iter().all(has_valid_names)
 }

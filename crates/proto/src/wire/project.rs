@@ -5,16 +5,16 @@ use serde::{Deserialize, Serialize};
 use crate::ids::MasterId;
 use crate::peer::is_name;
 
-/// The project of a master. It precedes the master's tasks on a link to a foreman.
+/// Describes a master's project. Sent to a foreman before any of that master's tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectInfo {
     /// The master that owns the project's queue.
     pub master: MasterId,
     /// The project's name.
     pub name: String,
-    /// The person who has created the project; unknown if the master is of wire version 8.
+    /// The person who created the project. `None` if the master speaks wire version 8.
     pub owner: Option<String>,
-    /// Whether the owner has created another project of this name since.
+    /// Whether the owner has since created another project with the same name.
     pub is_replaced: bool,
 }
 

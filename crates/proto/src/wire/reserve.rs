@@ -1,4 +1,7 @@
-//! Reserves: waiting tasks that a site may start while its master does not answer (F8).
+//! Frames for reserves. A reserve is a set of waiting tasks that a site may start while its master
+//! is unreachable, so that the site keeps working (guarantee F8).
+//!
+//! A pool starts workers as batch jobs or over ssh.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +19,7 @@ use crate::task::Template;
 use crate::text::quantity::counted;
 use crate::{Epoch, MasterId, Resources, Span, TaskId, TemplateId};
 
-/// The reserve that a foreman would hold for each of its masters.
+/// A foreman's request for a reserve, which applies to each of its masters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReserveOffer {
     /// How long the reserve should keep the site busy.
@@ -50,15 +53,15 @@ pub struct PoolLimit {
 pub struct Reserve {
     /// The master that owns the tasks.
     pub master: MasterId,
-    /// The master's epoch, which fences the frame like an assignment.
+    /// The master's epoch. A frame from an older epoch is fenced off.
     pub epoch: Epoch,
-    /// If false, the site drops the whole reserve, and restarts no task by itself.
+    /// If false, the site drops the whole reserve and does not restart lost tasks on its own.
     pub is_enabled: bool,
-    /// Tasks that leave the reserve.
+    /// Tasks to remove from the reserve.
     pub withdrawn: Vec<TaskId>,
-    /// Tasks that enter the reserve.
+    /// Tasks to add to the reserve.
     pub added: ReserveBatch,
-    /// The failures that the master has counted against each limit, if they have changed.
+    /// The number of failures so far for each `--max-fails` limit. `None` if unchanged.
     pub failures: Option<Vec<(FailureLimit, u64)>>,
 }
 
@@ -67,7 +70,7 @@ pub struct Reserve {
 pub struct ReserveBatch {
     /// The templates that the tasks refer to.
     pub templates: BTreeMap<TemplateId, Arc<Template>>,
-    /// The tasks, in the order of service.
+    /// The tasks, in scheduling order.
     pub tasks: Vec<Assigned>,
 }
 
@@ -112,7 +115,7 @@ pub enum ReserveState {
     NoWorkers,
     /// The inputs of the waiting tasks exceed the site's cache.
     NoSpace,
-    /// No task is left that may enter this site's reserve.
+    /// No waiting task is eligible for this site's reserve.
     NoTasks,
     /// The site is below another foreman, which holds the reserve for both sites.
     Nested,
@@ -123,16 +126,16 @@ pub enum ReserveState {
 }
 
 impl PoolLimit {
-    /// Returns how many tasks with this request the full pool runs at once. `usual` is the number for
-    /// each worker if the pool does not fix its workers' cores.
-    pub fn slots(&self, request: &Request, usual: u32) -> u64 {
+    /// Returns how many tasks with this request the pool can run at full size. If the pool does not
+    /// fix its workers' cores or GPUs, each worker is assumed to have enough for `default_slots` tasks.
+    pub fn slots(&self, request: &Request, default_slots: u32) -> u64 {
         let task = request.resources;
         let shape = Resources {
             cores_milli: self
                 .cores_milli
-                .unwrap_or(task.cores_milli.saturating_mul(usual)),
+                .unwrap_or(task.cores_milli.saturating_mul(default_slots)),
             memory_bytes: self.memory_bytes.unwrap_or(u64::MAX),
-            gpus: self.gpus.unwrap_or(task.gpus.saturating_mul(usual)),
+            gpus: self.gpus.unwrap_or(task.gpus.saturating_mul(default_slots)),
             disk_bytes: u64::MAX,
         };
         u64::from(request.times_in(&shape, &request.counted)) * u64::from(self.workers)
@@ -150,7 +153,8 @@ impl ReserveBatch {
             });
             bytes += task.body.weight() + ENTRY_BYTES;
             batch.tasks.push(task);
-            // The other half has room for the largest task that a reserve takes.
+            // Close a batch at half the limit, because the last task that was added can take up to
+            // the other half.
             if bytes > BODY_BYTES_MAX / 2 || batch.tasks.len() == BATCH_MAX {
                 batches.push(std::mem::take(&mut batch));
                 bytes = 0;
@@ -206,7 +210,7 @@ impl ReserveStatus {
         }
         match self.tasks.saturating_sub(self.ready_tasks) {
             0 => Ok(()),
-            lacking => write!(f, "; the inputs of {lacking} more have not arrived yet"),
+            not_ready => write!(f, "; the inputs of {not_ready} more have not arrived yet"),
         }
     }
 }
@@ -230,5 +234,5 @@ impl Bounded for Reserve {
     }
 }
 
-/// The most bytes that a task takes in a batch besides its body and its template.
+/// Maximum encoding overhead per task, excluding its body and its template.
 const ENTRY_BYTES: usize = 50;

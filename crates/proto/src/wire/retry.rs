@@ -32,7 +32,7 @@ impl From<RetryTasks> for RetryChanged {
 /// The options that a retry replaces. `None` keeps an option.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OptionChanges {
-    /// Thousandths of cores.
+    /// The new number of cores, in thousandths.
     pub cores_milli: Option<u32>,
     /// The new memory limit.
     pub memory_bytes: Option<u64>,
@@ -40,7 +40,7 @@ pub struct OptionChanges {
     pub disk_bytes: Option<u64>,
     /// The new limit on the run time.
     pub time_limit: Option<Span>,
-    /// The number of retries of a failed attempt.
+    /// The new maximum number of retries.
     pub retries: Option<u16>,
     /// The new priority; greater numbers run first.
     pub priority: Option<i32>,
@@ -63,7 +63,7 @@ tagged_fields!(OptionChanges {
 });
 
 impl OptionChanges {
-    /// Replaces the options of a template.
+    /// Overwrites each option in `template` for which a new value is set.
     pub fn apply(&self, template: &mut Template) {
         let (resources, policy) = (&mut template.resources, &mut template.policy);
         resources.cores_milli = self.cores_milli.unwrap_or(resources.cores_milli);

@@ -1,4 +1,5 @@
-//! Requests for files in the directories that a site's foreman offers.
+//! Requests for input files in site storage: named directories or buckets that a foreman makes
+//! available.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,16 +11,17 @@ use crate::task::FileRef;
 /// the same route back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindData {
-    /// The number of the request, chosen by the sender and used once on a link; the reply repeats it.
+    /// A request id, unique on its link, that the sender chooses and the reply echoes.
     pub ask: u64,
-    /// The master whose tasks need the file. Users leave it out.
+    /// The master whose tasks need the file. `None` in a user's request.
     pub master: Option<MasterId>,
     /// The site that offers the file.
     pub site: String,
     /// The name of the offered directory, and the path below it. `DIR/*` asks for a tar archive.
     pub path: RelPath,
-    /// The person who asks, which the master fills in. It is missing when a master reads a lost file
-    /// again, and from masters of earlier releases. It is sent as a tagged field.
+    /// The requesting person, filled in by the master. `None` if the master is rereading a lost
+    /// file or runs an earlier release. Skipped here because the codec appends it as a tagged
+    /// field.
     #[serde(skip)]
     pub person: Option<String>,
 }
@@ -27,23 +29,23 @@ pub struct FindData {
 /// The answer to a [`FindData`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundData {
-    /// The number of the request.
+    /// The id of the request.
     pub ask: u64,
-    /// The contents, which the site has ready, or the reason why there are none.
+    /// The file, which the site is now ready to serve, or the reason why it is unavailable.
     pub found: Result<FileRef, DataUnavailable>,
 }
 
-/// The paths at which some site has inputs of the next tasks. A foreman that offers data of the same
-/// name looks there before it asks its parent.
+/// The storage paths that the inputs of upcoming tasks came from. A foreman that has storage with
+/// the same name checks it before fetching from its parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataPaths {
     /// The master of the tasks.
     pub master: MasterId,
-    /// The contents, each with its path.
+    /// Each file's digest and storage path.
     pub files: Vec<(crate::Digest, RelPath)>,
 }
 
-/// The reason why a site has no such file.
+/// Why a site cannot provide a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum DataUnavailable {
     /// No foreman of this site is linked.
@@ -63,7 +65,7 @@ pub enum DataUnavailable {
         "that site's object store fails or refuses access; the log of its foreman has the cause"
     )]
     Storage,
-    /// An open task has the path as a destination. Since version 10.
+    /// An unfinished task will write to this path. Since version 10.
     #[error(
         "a task that has not ended will write this file; wait for that task, or take its output with --input-from TASK:NAME"
     )]

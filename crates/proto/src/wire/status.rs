@@ -1,4 +1,7 @@
-//! The status of a master, a foreman or a worker.
+//! The status reply of a master, foreman or worker.
+//!
+//! The process's IO-free state machine builds the reply, and its IO driver then fills in
+//! measurements such as memory use and traffic.
 
 use serde::{Deserialize, Serialize};
 use thin_vec::ThinVec;
@@ -33,7 +36,7 @@ pub struct StatusReply {
     pub losses: Vec<(String, u64)>,
     /// The open links.
     pub links: Vec<LinkStatus>,
-    /// What delays tasks, and warnings.
+    /// Warnings, and notes on what is delaying tasks.
     pub notes: Vec<Sentence<Note>>,
     /// The process's file cache; a master has none.
     pub cache: Box<CacheStatus>,
@@ -41,28 +44,30 @@ pub struct StatusReply {
     pub sites: Vec<SiteStatus>,
     /// Failed tasks that can be submitted again.
     pub failed: u64,
-    /// A master's id, which its tasks have in `MUSTER_MASTER`.
+    /// A master's id, which its tasks see as `MUSTER_MASTER`.
     pub master: MasterId,
     /// The workers by site and pool, including the workers of foremen.
     pub pools: ThinVec<PoolSummary>,
     /// The owner of a master's project.
     pub owner: Option<Box<str>>,
-    /// The time until the first certificate of this process, of its host or of a site below expires.
+    /// The time until the earliest certificate expiry among this process, its host and the sites
+    /// below.
     pub certificates_left: Option<Span>,
-    /// How the workers at any depth protect keys.
+    /// The number of workers, at any depth, that use each mechanism to protect keys from tasks.
     pub protection: ThinVec<(Protection, u32)>,
-    /// The texts of the [obstacles](StatusReply::obstacles) whose type the reader may not know. The
-    /// codec fills it for version 9.
+    /// The text of the [obstacles](StatusReply::obstacles), for readers that may not know their
+    /// types. The codec fills this in for version 9.
     pub pool_notes: ThinVec<String>,
-    /// A master's standby, if it has had one since its start; filled in by its driver.
+    /// The standby, if this master has had one since it started. Filled in by the driver.
     pub standby: Option<Box<StandbyStatus>>,
-    /// The tasks by phase and the sites that have them; none from an earlier release.
+    /// Task counts by phase and site. `None` if the sender runs an earlier release.
     pub activity: Option<Box<ActivitySummary>>,
     /// The people who have tasks in a master's project; at most [`PEOPLE_LISTED_MAX`].
     pub people: ThinVec<PersonUsage>,
     /// The pools that start no workers for any task, each with its site.
     pub idle_pools: ThinVec<(String, crate::reason::IdlePool)>,
-    /// How long each site could continue without the master. A foreman lists its own reserves.
+    /// How long each site could continue without the master, using its reserve of waiting tasks. A
+    /// foreman lists its own reserves.
     pub reserves: ThinVec<super::ReserveStatus>,
 }
 
@@ -75,7 +80,7 @@ pub struct PersonUsage {
     pub queued: u64,
     /// The tasks that have a slot.
     pub running: u64,
-    /// Run time times requested cores, for all ended attempts.
+    /// Run time multiplied by requested cores, summed over all finished attempts.
     pub core_time: Span,
 }
 
@@ -105,8 +110,8 @@ impl StatusReply {
         if let Some(activity) = &self.activity {
             return activity.phases;
         }
-        let (tasks, below) = (&self.tasks, self.links.iter().filter(|link| link.is_below));
-        let running = below.map(|link| u64::from(link.leased.min(link.slots)));
+        let (tasks, child_links) = (&self.tasks, self.links.iter().filter(|link| link.is_below));
+        let running = child_links.map(|link| u64::from(link.leased.min(link.slots)));
         let load = Load {
             running: running.sum(),
             ..Load::default()
@@ -126,18 +131,19 @@ impl StatusReply {
         })
     }
 
-    /// Whether some running tasks are estimated, because a process is of an earlier release.
+    /// Returns whether the count of running tasks is an estimate, because a process runs an earlier
+    /// release.
     pub fn is_estimate(&self) -> bool {
         let activity = self.activity.as_ref();
         activity.is_none_or(|summary| summary.sites.iter().any(|site| site.is_estimate))
     }
 
-    /// Returns the status of the site of the foreman that sent this.
+    /// Summarises this reply, which the foreman `peer` sent, as a `SiteStatus`.
     #[must_use]
     pub fn site(&self, peer: Peer) -> SiteStatus {
-        let sum = |of: fn(&LinkStatus) -> u64| {
-            let below = self.links.iter().filter(|link| link.is_below);
-            below.map(of).fold(0, u64::saturating_add)
+        let sum = |field: fn(&LinkStatus) -> u64| {
+            let child_links = self.links.iter().filter(|link| link.is_below);
+            child_links.map(field).fold(0, u64::saturating_add)
         };
         SiteStatus {
             peer,
@@ -176,29 +182,29 @@ impl StatusReply {
             .iter()
             .map(|reserve| reserve.site.len() + 40)
             .sum::<usize>();
-        // Version 9 gets some texts twice.
+        // Count the notes twice, because a version 9 peer also gets some of them in `pool_notes`.
         bytes += 2 * self.notes.iter().map(Sentence::weight).sum::<usize>();
         let sites = self.activity.iter().flat_map(|summary| &summary.sites);
         bytes += sites
             .map(|site| 256 + 66 * site.paused_pools.len())
             .sum::<usize>();
-        let mut weigh = |site: &SiteStatus| {
+        let mut add_and_check_size = |site: &SiteStatus| {
             bytes += site.peer.site.len() + site.peer.name.len() + 192;
             bytes += 64 * site.cache.busiest.len();
             bytes <= BODY_BYTES_MAX / 2
         };
-        let listed = self.sites.iter().take_while(|site| weigh(site)).count();
-        let omitted = NoteKind::omitted(self.sites.len() - listed, OmittedItems::Sites);
+        let kept_count = self.sites.iter().take_while(|site| add_and_check_size(site)).count();
+        let omitted = NoteKind::omitted(self.sites.len() - kept_count, OmittedItems::Sites);
         self.notes.extend(omitted.map(Sentence::from));
-        self.sites.truncate(listed);
-        let mut weigh = |link: &LinkStatus| {
+        self.sites.truncate(kept_count);
+        let mut add_and_check_size = |link: &LinkStatus| {
             bytes += link.weight();
             bytes <= BODY_BYTES_MAX
         };
-        let listed = self.links.iter().take_while(|link| weigh(link)).count();
-        let omitted = NoteKind::omitted(self.links.len() - listed, OmittedItems::Links);
+        let kept_count = self.links.iter().take_while(|link| add_and_check_size(link)).count();
+        let omitted = NoteKind::omitted(self.links.len() - kept_count, OmittedItems::Links);
         self.notes.extend(omitted.map(Sentence::from));
-        self.links.truncate(listed);
+        self.links.truncate(kept_count);
         self
     }
 }
@@ -208,7 +214,7 @@ impl StatusReply {
 pub struct TaskCounts {
     /// Tasks accepted since the journal began.
     pub submitted: u64,
-    /// Open tasks without a leased attempt.
+    /// Unfinished tasks without a leased attempt.
     pub waiting: u64,
     /// Tasks with a leased attempt.
     pub leased: u64,
@@ -216,7 +222,7 @@ pub struct TaskCounts {
     pub accounted: u64,
     /// Outcomes that the user has collected.
     pub delivered: u64,
-    /// Outcomes that wait for their user.
+    /// Outcomes that the user has not collected yet.
     pub undelivered: u64,
     /// Attempts begun in this epoch.
     pub attempts: u64,

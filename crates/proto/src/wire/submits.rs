@@ -1,4 +1,5 @@
-//! The frames with which users look up their own submits.
+//! Frames with which users look up their own submits. A submit is a group of tasks that were
+//! submitted together.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use crate::task_set::TaskRange;
 pub struct QuerySubmit {
     /// The submit's key. `None` selects the first submit that has a task in `range`.
     pub key: Option<SubmitKey>,
-    /// The tasks that are of interest.
+    /// The range of task ids to report on.
     pub range: TaskRange,
 }
 
@@ -22,7 +23,7 @@ pub struct SubmitInfo {
     pub record: Option<SubmitRecord>,
 }
 
-/// A submit, as its master knows it.
+/// A master's record of a submit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubmitRecord {
     /// The key that the client chose for the submit.
@@ -31,8 +32,8 @@ pub struct SubmitRecord {
     pub at_ms: u64,
     /// The opaque bytes that the client stored with the submit.
     pub note: Vec<u8>,
-    /// The submit's tasks, in order. A frame has the first `limits::BATCH_MAX` runs that overlap
-    /// the queried range.
+    /// The submit's tasks, as runs of consecutive ids. A frame has the first `limits::BATCH_MAX`
+    /// runs that overlap the queried range.
     pub runs: Vec<RowRun>,
 }
 
@@ -42,7 +43,8 @@ tagged_fields!(SubmitRecord {
     ignorable: [],
 });
 
-/// Says that the sender runs inside a task, which keeps its slot while the sender waits for results.
+/// Tells the master that the client is itself running inside a task. That task occupies a slot
+/// while the client waits for results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallingTask {
     /// The task, which may belong to another master.

@@ -1,5 +1,5 @@
-//! Frames that determine which of several masters with copies of one state started last, without
-//! relying on clocks.
+//! Frames that decide which master wins when several run from copies of the same state, for example
+//! after a restore. They compare epochs and elapsed times, so they need no synchronised clocks.
 
 use std::cmp::Ordering;
 
@@ -10,7 +10,7 @@ use crate::limits::TAKE_OVER_EPOCHS;
 use crate::time::Span;
 use crate::wire::frames::MasterProcess;
 
-/// The first frame to each child from a master that has started on a copy of a state.
+/// The first frame that a master sends to each child after starting from a copy of its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyStarted {
     /// The master whose state was copied.
@@ -22,16 +22,17 @@ pub struct CopyStarted {
 }
 
 impl CopyStarted {
-    /// Returns the reply of a child that has known the epoch `known` for `known_for`. The child
-    /// replies only if the sender took over within that time and its epoch is too low.
-    pub fn reply(&self, known: Epoch, known_for: Span) -> Option<RaiseEpoch> {
-        let is_later = self.take_over_age.is_some_and(|age| age < known_for);
-        let epoch = Epoch(known.0.saturating_add(TAKE_OVER_EPOCHS));
-        (is_later && self.epoch < epoch).then_some(RaiseEpoch { epoch })
+    /// Returns a child's reply, given that it has seen epoch `known_epoch` for the last `known_for`. The
+    /// child asks for a higher epoch only if the sender took over within that time and its epoch is
+    /// too low.
+    pub fn reply(&self, known_epoch: Epoch, known_for: Span) -> Option<RaiseEpoch> {
+        let took_over_since = self.take_over_age.is_some_and(|age| age < known_for);
+        let epoch = Epoch(known_epoch.0.saturating_add(TAKE_OVER_EPOCHS));
+        (took_over_since && self.epoch < epoch).then_some(RaiseEpoch { epoch })
     }
 }
 
-/// The epoch that a master needs to outrank the one from which it has taken over.
+/// Tells a master which epoch it needs to outrank the master that it replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaiseEpoch {
     /// The minimum epoch that the master must use.
@@ -48,15 +49,15 @@ pub struct RunningMaster {
 }
 
 impl RunningMaster {
-    /// Compares this master with a process that the foreman has served for `known_for`. The greater
-    /// of the two continues. Returns `None` for different projects.
-    pub fn rank(&self, known: MasterProcess, known_for: Span) -> Option<Ordering> {
-        let is_later = self.take_over_age.is_some_and(|age| age < known_for);
-        if self.process.master != known.master {
+    /// Compares this master with the process `current`, which the foreman has served for `known_for`.
+    /// `Greater` means that this master wins. Returns `None` if they belong to different projects.
+    pub fn rank(&self, current: MasterProcess, known_for: Span) -> Option<Ordering> {
+        let took_over_since = self.take_over_age.is_some_and(|age| age < known_for);
+        if self.process.master != current.master {
             None
-        } else if self.process.process == known.process {
+        } else if self.process.process == current.process {
             Some(Ordering::Equal)
-        } else if is_later || self.process.epoch > known.epoch {
+        } else if took_over_since || self.process.epoch > current.epoch {
             Some(Ordering::Greater)
         } else {
             Some(Ordering::Less)

@@ -21,11 +21,11 @@ pub struct QueueInfo {
     pub open: QueueSize,
     /// The limit on `open`.
     pub open_max: QueueSize,
-    /// The person who asked, if that person has an owner's rights here. Otherwise the project's owner.
+    /// The requester's name if they have an owner's rights, and otherwise the project owner's name.
     pub owner: Option<String>,
 }
 
-/// An amount of open tasks.
+/// The number and memory use of open (unfinished) tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueSize {
     /// The number of tasks.
@@ -41,7 +41,7 @@ impl QueueSize {
         bytes: OPEN_BYTES_MAX,
     };
 
-    /// Returns the size of `tasks` tasks whose descriptions have `weight` bytes together.
+    /// Returns the size of `tasks` tasks whose descriptions total `weight` bytes.
     pub fn of(tasks: u64, weight: u64) -> QueueSize {
         let overhead = tasks.saturating_mul(OPEN_TASK_OVERHEAD_BYTES);
         let bytes = overhead.saturating_add(weight);
@@ -73,11 +73,11 @@ impl QueueSize {
 /// Asks for the [`TaskStates`] of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueryStates {
-    /// The first and the last number.
+    /// The inclusive range of task ids.
     pub range: TaskRange,
 }
 
-/// The durable states of the first tasks of a range. It is empty only if the range has no task.
+/// The journaled states for a prefix of the queried range. Empty only if the range has no task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskStates {
     /// The tasks, in order.
@@ -93,13 +93,14 @@ pub struct StateRange {
     pub state: KnownState,
     /// Whether the outcomes wait for delivery.
     pub is_undelivered: bool,
-    /// Whether the person who asks submitted the tasks.
+    /// Whether the requester submitted the tasks.
     pub is_own: bool,
     /// Whether the outputs have changed since the outcomes were recorded.
     pub changed: ChangedOutputs,
 }
 
-/// Whether lost site outputs of a task were recomputed with different contents (M10).
+/// Whether a task's outputs were lost at their site and recomputed with different contents, which
+/// must be reported (guarantee M10).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangedOutputs {
     /// The outputs are unchanged.

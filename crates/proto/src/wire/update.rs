@@ -6,22 +6,24 @@ use crate::task::TaskChanges;
 use crate::task_set::TaskRange;
 use crate::{AttemptNo, MasterId, Span, TaskId};
 
-/// Changes unfinished tasks. The reply is [`Updated`]. Repeating the request changes nothing more.
+/// Changes the options of unfinished tasks. The request is idempotent, and the reply is
+/// [`Updated`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateTasks {
     /// The tasks. Finished tasks are skipped.
     pub ranges: Vec<TaskRange>,
     /// The new options.
     pub changes: TaskChanges,
-    /// `Some(true)` holds the tasks, and `Some(false)` releases them.
+    /// `Some(true)` puts the tasks on hold, and `Some(false)` releases them.
     pub hold: Option<bool>,
-    /// Whether `changes` has all options of a repeated submit; see [`TaskChanges::resubmit`].
+    /// Whether `changes` is the full set of options from a repeated submit; see
+    /// [`TaskChanges::resubmit`].
     pub is_resubmit: bool,
     /// Whether the reply should have [`Updated::followers`].
     pub lists_followers: bool,
 }
 
-/// The reply to [`UpdateTasks`], when the changes are durable.
+/// The reply to [`UpdateTasks`], sent once the changes are durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Updated {
     /// The number of unfinished tasks that the request has selected.
@@ -35,7 +37,7 @@ pub struct Updated {
 }
 
 /// Tells a child that attempts have outdated options. The child returns the attempts that have not
-/// started. The other attempts continue, but a site does not restart them by itself.
+/// started. Running attempts continue, but the site does not restart them on its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revise {
     /// The master that owns the tasks.
@@ -47,7 +49,7 @@ pub struct Revise {
 }
 
 impl Updated {
-    /// Returns the warning about a site that the master could not tell of an update.
+    /// Returns the warning for a site that did not receive an update.
     pub fn describe_unreached(site: &str) -> String {
         format!(
             "the site {site} cannot be reached; until it reconnects, it may run these tasks as before"

@@ -1,4 +1,4 @@
-//! The workers below a master, as views list them.
+//! The paginated list of all workers below a master, as shown by `muster workers`.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,16 +14,17 @@ use crate::resources::Resources;
 use crate::tagged_fields;
 use crate::time::Span;
 
-/// Consecutive workers in the order of their keys.
+/// One page of the worker list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerPage {
     /// The workers on this page, sorted by key.
     pub workers: Vec<WorkerInfo>,
     /// Whether more workers follow.
     pub is_cut: bool,
-    /// On the first page: tasks that foremen stage, or have given to a child that is lost.
+    /// Tasks that a foreman is staging, or has leased to a disconnected child. Only set on the
+    /// first page.
     pub tasks_at_sites: Vec<(TaskId, Phase)>,
-    /// The sites whose workers are missing.
+    /// Notes about sites whose workers could not be listed.
     pub notes: Vec<Sentence<Note>>,
 }
 
@@ -53,9 +54,9 @@ pub struct WorkerInfo {
     pub used: Resources,
     /// The time until the worker reaches its time limit, if it has one.
     pub time_left: Option<Span>,
-    /// The asking master's tasks that run or are being staged on the worker.
+    /// The requesting master's tasks that are running or being staged on the worker.
     pub tasks: Vec<WorkerTask>,
-    /// The number of running tasks of other projects.
+    /// The number of running tasks from other projects.
     pub other_tasks: u32,
     /// Whether the worker is shutting down and accepts no more tasks.
     pub is_draining: bool,
@@ -88,7 +89,7 @@ tagged_fields!(WorkerInfo {
 /// A task at a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerTask {
-    /// The task's number at the asking master.
+    /// The task's id at the requesting master.
     pub task: TaskId,
     /// The time since the task started, or zero if unknown; `None` while its inputs are being
     /// staged.
@@ -96,7 +97,7 @@ pub struct WorkerTask {
 }
 
 impl WorkerInfo {
-    /// Returns the asking master's tasks that run on this worker.
+    /// Returns the requesting master's tasks that are running on this worker.
     pub fn running(&self) -> impl Iterator<Item = &WorkerTask> {
         self.tasks.iter().filter(|task| task.run_time.is_some())
     }
@@ -117,7 +118,7 @@ impl WorkerInfo {
 }
 
 impl WorkerPage {
-    /// Returns a page with the first of `workers`, which are in order.
+    /// Builds a page from as many `workers` as fit. They must be sorted by key.
     pub fn of(workers: impl IntoIterator<Item = WorkerInfo>) -> WorkerPage {
         let (mut page, mut bytes) = (WorkerPage::default(), 0);
         for worker in workers {
@@ -134,8 +135,8 @@ impl WorkerPage {
     /// Merges the pages of several sites. The merged page stops at the earliest truncation point,
     /// so that the next page misses no worker.
     pub fn merge(pages: Vec<WorkerPage>) -> WorkerPage {
-        let cut = pages.iter().filter(|page| page.is_cut);
-        let end = cut
+        let truncated_pages = pages.iter().filter(|page| page.is_cut);
+        let end = truncated_pages
             .filter_map(|page| Some(page.workers.last()?.key.clone()))
             .min();
         let (mut workers, mut tasks_at_sites, mut notes) = (Vec::new(), Vec::new(), Vec::new());
@@ -145,7 +146,7 @@ impl WorkerPage {
             notes.extend(page.notes);
         }
         workers.retain(|worker| end.as_ref().is_none_or(|end| worker.key <= *end));
-        workers.sort_by(|one, other| one.key.cmp(&other.key));
+        workers.sort_by(|a, b| a.key.cmp(&b.key));
         tasks_at_sites.truncate(4 * BATCH_MAX);
         notes.truncate(NOTES_MAX);
         let mut page = WorkerPage::of(workers);
@@ -190,8 +191,8 @@ mod tests {
         loop {
             let after = listed.last().map(|last| last.key.clone());
             let pages = ["f0", "f1", "f2"].map(|foreman| {
-                let own = all.iter().filter(|info| info.key.foreman == foreman);
-                WorkerPage::of(own.filter(|info| Some(&info.key) > after.as_ref()).cloned())
+                let foreman_workers = all.iter().filter(|info| info.key.foreman == foreman);
+                WorkerPage::of(foreman_workers.filter(|info| Some(&info.key) > after.as_ref()).cloned())
             });
             let page = WorkerPage::merge(pages.into());
             assert!(page.workers.len() < all.len() / 4);

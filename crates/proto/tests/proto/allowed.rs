@@ -1,11 +1,11 @@
-//! Checks for every role and frame whether the role may send the frame.
+//! Checks which roles may send each frame, and that the docs list the correct frames and limits.
 
 use muster_proto::Role;
 use muster_proto::wire::{FrameKind, allowed};
 
-/// The roles that may send each kind, by the initials of master, foreman, worker, catalog, user, submitter
-/// and observer. The match has no
-/// default arm, so a new kind does not build until its row is written here.
+/// Returns the roles that may send `kind`, as one column per role: master, foreman, worker,
+/// catalog, user, submitter, observer. A space means denied. The match has no wildcard arm, so
+/// every new kind needs a row.
 fn senders(kind: FrameKind) -> &'static str {
     match kind {
         FrameKind::Hello => "mfwcuso",
@@ -130,10 +130,10 @@ fn the_page_about_the_wire_lists_every_kind_with_its_number_and_senders() {
             .is_ok_and(|number| FrameKind::of(number).is_some())
     });
     let kinds = listed.iter().filter(|row| row.len() == 5);
-    let found: Vec<[String; 3]> = kinds
+    let documented: Vec<[String; 3]> = kinds
         .map(|row| [row[0].clone(), row[1].clone(), row[2].replace(' ', "")])
         .collect();
-    let wanted: Vec<[String; 3]> = FrameKind::ALL
+    let expected: Vec<[String; 3]> = FrameKind::ALL
         .iter()
         .map(|kind| {
             [
@@ -143,7 +143,7 @@ fn the_page_about_the_wire_lists_every_kind_with_its_number_and_senders() {
             ]
         })
         .collect();
-    assert_eq!(found, wanted);
+    assert_eq!(documented, expected);
 }
 
 #[test]
@@ -163,11 +163,11 @@ fn the_page_about_limits_gives_their_values() {
     let listed = rows("reference/limits.md", |cell| {
         values.iter().any(|(name, _)| *name == cell)
     });
-    let found: Vec<(&str, u64)> = listed
+    let documented: Vec<(&str, u64)> = listed
         .iter()
         .map(|row| (row[0].as_str(), value_of(&row[1])))
         .collect();
-    assert_eq!(found, values);
+    assert_eq!(documented, values);
 }
 
 /// Parses a number with spaces between groups of digits and an optional unit.

@@ -1,4 +1,5 @@
-//! Splitting items into frames keeps their order, respects the limits and loses nothing.
+//! Tests that splitting items into batches keeps their order, respects the limits and loses
+//! nothing.
 
 use muster_proto::batch::cut;
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};

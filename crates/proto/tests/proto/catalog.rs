@@ -1,4 +1,4 @@
-//! A sample of every catalog request and response.
+//! Sample catalog requests and responses, for the golden-file tests of the wire format.
 
 use muster_proto::catalog::raft::{Message, MessageBody};
 use muster_proto::catalog::{
@@ -44,7 +44,7 @@ fn member() -> Member {
     }
 }
 
-/// Every command but the one that opens a session.
+/// Returns sample commands that need a session.
 fn commands() -> [CatalogCommand; 8] {
     let lease = Span::secs(30);
     [
@@ -83,9 +83,9 @@ fn commands() -> [CatalogCommand; 8] {
     ]
 }
 
-/// Every kind of request, with every command, query and change of membership.
+/// Returns a request for each sample command, query and membership change.
 pub fn requests() -> Vec<Frame> {
-    let op = Some(CommandId {
+    let command_id = Some(CommandId {
         session: 7,
         seq: 300,
     });
@@ -98,9 +98,9 @@ pub fn requests() -> Vec<Frame> {
         after: Some("a".to_owned()),
         limit: 100,
     };
-    let mut all = vec![CatalogOperation::Command(None, CatalogCommand::OpenSession)];
-    all.extend(commands().map(|command| CatalogOperation::Command(op, command)));
-    all.extend([
+    let mut operations = vec![CatalogOperation::Command(None, CatalogCommand::OpenSession)];
+    operations.extend(commands().map(|command| CatalogOperation::Command(command_id, command)));
+    operations.extend([
         CatalogOperation::Query(
             Query::Get(key(KeyKind::Revocation, "x")),
             Freshness::Linearizable,
@@ -117,15 +117,15 @@ pub fn requests() -> Vec<Frame> {
             new: NodeId(2),
         }),
     ]);
-    let request = |(ask, what)| {
-        let wait = Span::secs(1);
+    let request = |(id, operation)| {
+        let timeout = Span::secs(1);
         Frame::from(CatalogRequest {
-            id: ask,
-            timeout: wait,
-            operation: what,
+            id,
+            timeout,
+            operation,
         })
     };
-    (1..).zip(all).map(request).collect()
+    (1..).zip(operations).map(request).collect()
 }
 
 fn item() -> Item {
@@ -186,24 +186,24 @@ fn replies() -> Vec<CommandReply> {
     all
 }
 
-/// Every kind of answer, with every reply and every fault.
+/// Returns a response for each sample reply and error.
 pub fn answers() -> Vec<Frame> {
-    let fold = key(KeyKind::Project, "fold");
+    let project_key = key(KeyKind::Project, "fold");
     let change = |item| Change {
         revision: Revision(5),
-        key: fold.clone(),
+        key: project_key.clone(),
         item,
     };
-    let found = ItemPage {
+    let page = ItemPage {
         items: vec![NamedItem {
-            key: fold.clone(),
+            key: project_key.clone(),
             item: item(),
         }],
         next: Some("fold".to_owned()),
         revision: Revision(5),
         age: Span::millis(3),
     };
-    let standing = ReplicaStatus {
+    let status = ReplicaStatus {
         node: NodeId(1),
         leader: Some(NodeId(2)),
         term: 3,
@@ -215,27 +215,28 @@ pub fn answers() -> Vec<Frame> {
         outgoing: vec![NodeId(1)],
         learners: vec![NodeId(3)],
     };
-    let mut all = vec![
-        Response::Found(found),
+    let mut responses = vec![
+        Response::Found(page),
         Response::Changes {
             changes: vec![change(Some(item())), change(None)],
             revision: Revision(6),
         },
-        Response::Status(standing),
+        Response::Status(status),
         Response::MembershipChanged,
     ];
-    all.extend(replies().into_iter().map(Response::Applied));
-    all.extend(faults().into_iter().map(Response::Error));
-    let answered = |(ask, answer)| {
+    responses.extend(replies().into_iter().map(Response::Applied));
+    responses.extend(faults().into_iter().map(Response::Error));
+    let to_frame = |(id, response)| {
         Frame::from(CatalogResponse {
-            id: ask,
-            response: answer,
+            id,
+            response,
         })
     };
-    (1..).zip(all).map(answered).collect()
+    (1..).zip(responses).map(to_frame).collect()
 }
 
-/// A message of a replica; the bytes of every body are frozen by the tests of the catalog.
+/// Returns one Raft message. The catalog's own tests check the encoding of the other message
+/// bodies.
 pub fn said() -> Frame {
     let message = Message {
         from: NodeId(1),

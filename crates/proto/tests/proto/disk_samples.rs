@@ -1,4 +1,5 @@
-//! Samples of the frames about full disks.
+//! Tests the encoding of the frames that report full disks. Version 9 peers get errno 28 (`ENOSPC`)
+//! instead of the newer failures.
 
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Failure, Loss};
 use muster_proto::wire::{Frame, Inventory, Reports};
@@ -45,12 +46,12 @@ fn frames_about_full_disks_have_the_bytes_they_had() {
 
 #[test]
 fn a_peer_of_version_9_gets_ends_that_it_knows() {
-    let known = reports(
+    let downgraded = reports(
         AttemptEnd::Lost(Loss::NoSpace),
         [28, 28].map(Failure::CannotStart),
     );
     assert_eq!(
         decoded(&encoded_for(9, &reports_of_full_disks())),
-        Some(known)
+        Some(downgraded)
     );
 }

@@ -22,7 +22,7 @@ use muster_proto::task::{
 use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::{AttemptNo, Digest, Epoch, RelPath, Resources, Span, TaskId};
 
-/// A stream of values; the same seed gives the same ones.
+/// A deterministic generator of random values.
 pub struct Draw(u64);
 
 impl Draw {
@@ -30,7 +30,7 @@ impl Draw {
         Self(seed)
     }
 
-    /// The generator of Steele, Lea and Flood (splitmix64).
+    /// Returns the next output of the `SplitMix64` generator (Steele, Lea and Flood).
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -43,7 +43,7 @@ impl Draw {
         usize::try_from(self.next() % bound as u64).expect("it is below a usize")
     }
 
-    /// A number of any magnitude, the greatest included.
+    /// Returns a number of random magnitude, often 0 or `u64::MAX`.
     pub fn number(&mut self) -> u64 {
         match self.below(8) {
             0 => 0,
@@ -68,29 +68,29 @@ impl Draw {
         self.flag().then(|| draw(self))
     }
 
-    /// Draws a list that is usually short, and occasionally has up to `most` elements.
-    fn many<T>(&mut self, most: usize, draw: impl Fn(&mut Self) -> T) -> Vec<T> {
-        let most = if self.below(16) == 0 {
-            most
+    /// Draws a list that is usually short, and occasionally has up to `max_len` elements.
+    fn many<T>(&mut self, max_len: usize, draw: impl Fn(&mut Self) -> T) -> Vec<T> {
+        let max_len = if self.below(16) == 0 {
+            max_len
         } else {
-            most.min(4)
+            max_len.min(4)
         };
-        (0..self.below(most + 1)).map(|_| draw(self)).collect()
+        (0..self.below(max_len + 1)).map(|_| draw(self)).collect()
     }
 
-    fn text(&mut self, most: usize) -> String {
+    fn text(&mut self, max_len: usize) -> String {
         let characters = [
             'a', 'Z', '7', ' ', '.', '-', '_', 'ö', '日', '\'', '"', '$', '\\',
         ];
         let length = if self.below(16) == 0 {
-            most
+            max_len
         } else {
-            most.min(12)
+            max_len.min(12)
         };
         let mut text = String::new();
         for _ in 0..self.below(length + 1) {
             let next = self.of(&characters);
-            if text.len() + next.len_utf8() > most {
+            if text.len() + next.len_utf8() > max_len {
                 break;
             }
             text.push(next);
@@ -113,8 +113,8 @@ impl Draw {
     }
 
     fn words(&mut self) -> Argv {
-        let words = self.many(200, |draw| draw.text(300));
-        Argv::new(&words).expect("words without NUL, not too long")
+        let args = self.many(200, |draw| draw.text(300));
+        Argv::new(&args).expect("words without NUL, not too long")
     }
 
     fn digest(&mut self) -> Digest {
@@ -134,7 +134,7 @@ impl Draw {
             mode: self.small() as u16,
             modified_ns: self.next().cast_signed(),
         };
-        let form = self.of(&[
+        let kind = self.of(&[
             InputKind::Data,
             InputKind::Program,
             InputKind::Archive,
@@ -143,7 +143,7 @@ impl Draw {
         InputFile {
             name: self.path(),
             file: self.file(),
-            kind: form,
+            kind,
         }
     }
 
@@ -212,12 +212,12 @@ impl Draw {
     }
 
     pub fn template(&mut self) -> Template {
-        let words =
+        let draw_argv =
             |draw: &mut Self| Argv::new(&[draw.name(), draw.text(300)]).expect("words without NUL");
         let command = match self.below(3) {
             0 => Command::Noop,
-            1 => Command::Exec(words(self)),
-            _ => Command::Call(words(self)),
+            1 => Command::Exec(draw_argv(self)),
+            _ => Command::Call(draw_argv(self)),
         };
         let mut resources = self.resources();
         let gpu_share_milli = self.of(&[0, 0, 250]);

@@ -24,7 +24,7 @@ use crate::later_samples::{
 };
 use crate::samples::{digest, fourth_samples, samples, second_samples, third_samples};
 
-/// A sample's bytes, as they cross the wire.
+/// Encodes a frame for the newest wire version.
 pub fn encoded(frame: &Frame) -> Vec<u8> {
     let mut bytes = Vec::new();
     frame.encode(&mut bytes);
@@ -45,16 +45,16 @@ pub fn golden(name: &str, lines: &[Vec<u8>], advice: &str) {
             .collect::<String>()
             + "\n"
     };
-    let found: String = lines.iter().map(hex).collect();
+    let actual: String = lines.iter().map(hex).collect();
     let path = golden_dir().join(name);
-    if !path.exists() && std::env::var("MUSTER_GOLDEN").is_ok_and(|wish| wish == "write") {
-        fs::write(&path, &found).expect("the golden file is written");
+    if !path.exists() && std::env::var("MUSTER_GOLDEN").is_ok_and(|mode| mode == "write") {
+        fs::write(&path, &actual).expect("the golden file is written");
     }
-    let wanted = fs::read_to_string(&path);
-    let wanted = wanted
+    let expected = fs::read_to_string(&path);
+    let expected = expected
         .unwrap_or_else(|_| panic!("tests/golden/{name} is missing; MUSTER_GOLDEN=write makes it"));
     assert_eq!(
-        found, wanted,
+        actual, expected,
         "the bytes of tests/golden/{name} have changed: {advice}"
     );
 }
@@ -67,14 +67,14 @@ fn golden_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-/// Returns the bytes that a peer of `version` gets.
+/// Encodes a frame for a peer that speaks `version`.
 pub fn encoded_for(version: u16, frame: &Frame) -> Vec<u8> {
     let mut bytes = Vec::new();
     frame.encode_for(version, &mut bytes);
     bytes
 }
 
-/// Returns samples of the schemas 2 to 8, each with its schema.
+/// Returns the samples for schemas 2 to 8, each paired with its schema number.
 fn earlier_samples() -> impl Iterator<Item = (u16, Frame)> {
     let samples = [
         (2, second_samples()),
@@ -95,7 +95,7 @@ fn every_kind_of_frame_has_the_bytes_it_had() {
     for &kind in FrameKind::ALL {
         let mut frames = samples(kind);
         let version = if kind == FrameKind::Pools {
-            // Version 1 has no `Pools` frame.
+            // Use version 8, because version 1 has no `Pools` frame.
             8
         } else if kind.has_tagged_fields() {
             1
@@ -156,11 +156,11 @@ fn version_8_keeps_every_setting_and_a_variable_sets_none() {
         environment,
         ..Template::default()
     });
-    let posing = Frame::from(Submit {
+    let spoofed = Frame::from(Submit {
         template,
         ..Submit::default()
     });
-    let Some(Frame::Submit(read)) = decoded(&encoded_for(8, &posing)) else {
+    let Some(Frame::Submit(read)) = decoded(&encoded_for(8, &spoofed)) else {
         panic!("a submit");
     };
     let environment = submit.template.environment.clone();
@@ -175,10 +175,10 @@ fn version_8_keeps_every_setting_and_a_variable_sets_none() {
 
 #[test]
 fn version_1_gets_only_what_it_reads() {
-    let later = earlier_samples()
+    let newer_frames = earlier_samples()
         .map(|(_, frame)| frame)
         .chain(ninth_samples());
-    for frame in later {
+    for frame in newer_frames {
         let bytes = encoded_for(1, &frame);
         let reduced = decoded(&bytes).expect("a valid frame");
         assert!(bytes[6] == 1 && reduced != frame, "{frame:?}");
@@ -196,9 +196,9 @@ fn version_1_gets_only_what_it_reads() {
         (FrameKind::Pools, FrameKind::Started),
         (FrameKind::FindData, FrameKind::ReadOutput),
     ] {
-        let sent =
+        let received_kind =
             |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|frame| frame.kind());
-        assert_eq!([sent(1), sent(8)], [Some(substitute), Some(kind)]);
+        assert_eq!([received_kind(1), received_kind(8)], [Some(substitute), Some(kind)]);
     }
     assert_eq!(
         [1, 2, 7, 8, 9, 10, 11, 12, 13].map(spoken_version),
@@ -212,10 +212,10 @@ fn released_versions_get_known_frames_in_the_place_of_vacate_and_speculate() {
         (FrameKind::Vacate, FrameKind::Cancel),
         (FrameKind::Speculate, FrameKind::Started),
     ] {
-        let sent =
+        let received_kind =
             |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|frame| frame.kind());
         assert_eq!(
-            [1, 8, 9].map(sent),
+            [1, 8, 9].map(received_kind),
             [substitute, substitute, kind].map(Some)
         );
     }
@@ -272,7 +272,7 @@ fn free_shapes_follow_the_released_payload_of_a_backlog() {
         unfit: vec![muster_proto::TemplateId(7)],
     });
     let bytes = encoded(&backlog.clone().into());
-    // The first eight bytes are the header, with the length and the schema.
+    // Skip the eight-byte header, whose length and schema differ.
     assert!(bytes[8..].starts_with(&released[8..]));
     assert_eq!(decoded(&bytes), Some(backlog.into()));
 }
@@ -281,12 +281,12 @@ fn free_shapes_follow_the_released_payload_of_a_backlog() {
 fn every_golden_file_is_used() {
     let kinds = FrameKind::ALL.iter();
     let tagged = kinds.clone().filter(|kind| kind.has_tagged_fields());
-    let mut known: Vec<String> = kinds.map(|kind| file_name(*kind, 1)).collect();
-    known.extend(tagged.map(|kind| file_name(*kind, 9)));
-    known.push("reserve-fields.12.hex".to_owned());
-    known.extend(earlier_samples().map(|(schema, frame)| file_name(frame.kind(), schema)));
-    known.extend(["bulk", "origins", "proofs", "siblings"].map(|name| format!("{name}.2.hex")));
-    known.extend(
+    let mut expected: Vec<String> = kinds.map(|kind| file_name(*kind, 1)).collect();
+    expected.extend(tagged.map(|kind| file_name(*kind, 9)));
+    expected.push("reserve-fields.12.hex".to_owned());
+    expected.extend(earlier_samples().map(|(schema, frame)| file_name(frame.kind(), schema)));
+    expected.extend(["bulk", "origins", "proofs", "siblings"].map(|name| format!("{name}.2.hex")));
+    expected.extend(
         [
             FrameKind::Submit,
             FrameKind::Reports,
@@ -298,14 +298,14 @@ fn every_golden_file_is_used() {
         ]
         .map(|kind| file_name(kind, 10)),
     );
-    known.extend(["018-Pools-jobs.10.hex", "035-Outcomes-jobs.10.hex"].map(str::to_owned));
-    known.sort();
+    expected.extend(["018-Pools-jobs.10.hex", "035-Outcomes-jobs.10.hex"].map(str::to_owned));
+    expected.sort();
     let entries = fs::read_dir(golden_dir()).expect("the folder").flatten();
-    let mut found: Vec<String> = entries
+    let mut actual: Vec<String> = entries
         .map(|entry| entry.file_name().display().to_string())
         .collect();
-    found.sort();
-    assert_eq!(found, known);
+    actual.sort();
+    assert_eq!(actual, expected);
 }
 
 #[test]
@@ -355,13 +355,13 @@ fn site_peer_messages_keep_their_encoding() {
         digest: digest(5),
         port: 40_000,
     };
-    let sibling = |name: &str, address: &str| SitePeer {
+    let site_peer = |name: &str, address: &str| SitePeer {
         name: name.to_owned(),
         address: address.parse().expect("an address"),
     };
     let peers = [
-        sibling("w1", "192.0.2.7:40001"),
-        sibling("w2", "[2001:db8::1]:9"),
+        site_peer("w1", "192.0.2.7:40001"),
+        site_peer("w2", "[2001:db8::1]:9"),
     ];
     let bytes = vec![
         request.encode(),
@@ -421,8 +421,8 @@ fn proof_messages_keep_their_encoding() {
         "raise the number in the ALPN name `muster-bulk/2` and commit the new bytes as proofs.3.hex",
     );
     assert_eq!(BulkRequest::decode(&bytes[0][4..]), Some(proof(300)));
-    let greedy = proof(PROOF_GROUPS_MAX + 1).encode();
-    assert_eq!(BulkRequest::decode(&greedy[4..]), None);
+    let oversized = proof(PROOF_GROUPS_MAX + 1).encode();
+    assert_eq!(BulkRequest::decode(&oversized[4..]), None);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! No input from a peer causes a panic, allocates much more than its own size, or bypasses a limit.
+//! Tests that no input from a peer causes a panic, allocates much more than its own size, or
+//! bypasses a limit.
 
 use std::sync::Arc;
 
@@ -28,8 +29,8 @@ fn allowance(payload: usize) -> usize {
     64 * payload + (64 << 10)
 }
 
-/// Decodes a payload as a frame of `kind` in three schemas: the first, the last untagged, and the
-/// tagged one.
+/// Runs `feed_as` on a payload with up to three schemas: the first, the last without tagged fields,
+/// and the tagged schema.
 fn feed(kind: FrameKind, payload: &[u8]) {
     let headers =
         (1..=9).map(|schema| Header::read(head(payload.len() as u32, kind as u16, schema)));
@@ -45,9 +46,9 @@ fn feed(kind: FrameKind, payload: &[u8]) {
 fn feed_as(header: Header, payload: &[u8]) {
     let (allocated, frame) = bytes_of(|| Frame::decode(header, payload));
     let kind = header.kind;
-    let most = allowance(payload.len());
+    let allocation_max = allowance(payload.len());
     assert!(
-        allocated <= most,
+        allocated <= allocation_max,
         "{kind:?}: {allocated} bytes for a payload of {}",
         payload.len()
     );
@@ -66,17 +67,17 @@ fn head(bytes: u32, kind: u16, schema: u16) -> [u8; HEADER_BYTES] {
     [a, b, c, d, e, f, g, h]
 }
 
-/// Decodes what `frame` encodes to, with the error a receiver would close its link for.
+/// Encodes and then decodes `frame`, as its receiver would.
 fn received(frame: impl Into<Frame>) -> Result<Frame, WireError> {
     let bytes = encoded(&frame.into());
     let (head, payload) = bytes.split_first_chunk().expect("a header");
     Frame::decode(Header::read(*head)?, payload)
 }
 
-fn refused(frame: impl Into<Frame>, why: &str) {
+fn refused(frame: impl Into<Frame>, description: &str) {
     let frame = frame.into();
     let kind = frame.kind() as u16;
-    assert_eq!(received(frame), Err(WireError::Beyond { kind }), "{why}");
+    assert_eq!(received(frame), Err(WireError::Beyond { kind }), "{description}");
 }
 
 proptest! {
@@ -178,12 +179,13 @@ fn truncated_frames_and_frames_with_a_wrong_bit_do_no_harm() {
                 "the header and the payload disagree"
             );
         }
-        // In long samples, flip only every ninth bit, so that the position within the byte varies.
+        // To save time on long samples, flip only every ninth bit. A step of nine still varies the
+        // position within the byte.
         let step = if payload.len() > 500 { 9 } else { 1 };
         for bit in (0..payload.len() * 8).step_by(step) {
-            let mut wrong = payload.clone();
-            wrong[bit / 8] ^= 1 << (bit % 8);
-            feed(frame.kind(), &wrong);
+            let mut corrupted = payload.clone();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            feed(frame.kind(), &corrupted);
         }
     }
 }
@@ -252,14 +254,14 @@ fn a_header_is_refused_before_its_payload_is_waited_for() {
 fn a_claim_of_many_elements_reserves_nothing() {
     // Start every kind of frame with a declared length of 2^63, or with a length equal to the
     // number of remaining bytes.
-    let claims: [&[u8]; 3] = [
+    let length_prefixes: [&[u8]; 3] = [
         &[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 1],
         &[0xa0, 0x1f],
         &[0, 0, 0xa0, 0x1f],
     ];
-    for claim in claims {
+    for prefix in length_prefixes {
         for filler in [0, 1, 2] {
-            let payload = [claim, &[filler; 4_000]].concat();
+            let payload = [prefix, &[filler; 4_000]].concat();
             FrameKind::ALL.iter().for_each(|kind| feed(*kind, &payload));
         }
     }
@@ -299,8 +301,8 @@ fn sequences_beyond_their_limit_are_refused() {
         },
         "too many sentences",
     );
-    let words = "a\0".repeat(WORDS_BYTES_MAX / 2) + "b";
-    let bytes = postcard::to_stdvec(&words).expect("a text serializes");
+    let long_argv = "a\0".repeat(WORDS_BYTES_MAX / 2) + "b";
+    let bytes = postcard::to_stdvec(&long_argv).expect("a text serializes");
     assert!(
         postcard::from_bytes::<Argv>(&bytes).is_err(),
         "words beyond their limit"
@@ -355,7 +357,7 @@ fn offers_that_make_no_sense_are_refused() {
     }
 }
 
-/// Texts that move a cursor, end a line or a string, or set a title.
+/// Strings with control characters that could manipulate a terminal or a log.
 const CONTROL: [&str; 5] = [
     "\u{1b}]0;owned\u{7}",
     "two\nlines",
@@ -533,10 +535,10 @@ fn oversized_file_lengths_are_refused() {
             outcomes(&|ran| ran.stdout.tail = vec![0; TAIL_BYTES_MAX + 1]),
             "a tail",
         );
-        let mut shared = template(Algorithm::FirstCome);
-        shared.inputs[0].file.bytes = bytes;
-        let mut own: TaskBody = body();
-        own.inputs[0].file.bytes = bytes;
+        let mut task_template = template(Algorithm::FirstCome);
+        task_template.inputs[0].file.bytes = bytes;
+        let mut task: TaskBody = body();
+        task.inputs[0].file.bytes = bytes;
         let submit = |template, tasks| Submit {
             session: 1,
             sequence: 1,
@@ -544,9 +546,9 @@ fn oversized_file_lengths_are_refused() {
             tasks,
             ..Submit::default()
         };
-        refused(submit(shared, Vec::new()), "an input of the template");
+        refused(submit(task_template, Vec::new()), "an input of the template");
         refused(
-            submit(template(Algorithm::FirstCome), vec![own]),
+            submit(template(Algorithm::FirstCome), vec![task]),
             "an input of the task",
         );
     }

@@ -1,4 +1,5 @@
-//! Sample frames with checkpoints, inputs from predecessors, and amended retries.
+//! Sample frames for the golden-file tests. They cover checkpoints, inputs from predecessors, and
+//! amendments, which replace a failed task's inputs before its retry.
 
 use std::sync::Arc;
 
@@ -45,14 +46,14 @@ pub fn samples() -> Vec<Frame> {
         search_paths: 0,
         reserve: None,
     };
-    let held = HeldAttempt {
+    let held_attempt = HeldAttempt {
         basis: muster_proto::task::Basis(0x1234_5678_9abc),
         attempt: AttemptId::new(MASTER, TaskId(300), ATTEMPT_NO),
         resources: shape,
         run_time: Span::secs(3_600),
     };
     let inventory = Inventory {
-        held: vec![held],
+        held: vec![held_attempt],
         last: true,
         settled: true,
         ..Default::default()
@@ -104,11 +105,11 @@ fn checkpoint() -> Checkpoint {
 }
 
 fn amendment() -> Submit {
-    let renamed = dependency(DependencyKind::of_output(path("r"), path("r1")));
+    let renamed_output = dependency(DependencyKind::of_output(path("r"), path("r1")));
     Submit {
         template: template(),
         tasks: vec![TaskBody {
-            dependencies: [renamed].into(),
+            dependencies: [renamed_output].into(),
             ..body()
         }],
         amends: vec![TaskId(300)],
@@ -117,7 +118,7 @@ fn amendment() -> Submit {
 }
 
 fn assignment() -> Assign {
-    let made = MadeInput {
+    let predecessor_output = MadeInput {
         overlay: None,
         producer: TaskId(7),
         output: path("r"),
@@ -139,7 +140,7 @@ fn assignment() -> Assign {
             basis: muster_proto::task::Basis(0x1234_5678_9abc),
         }),
         met: vec![dependency(DependencyKind::Ended)],
-        made_inputs: vec![made],
+        made_inputs: vec![predecessor_output],
         checkpoint: Some(checkpoint()),
         failures: 3,
         last_failure: Some(ATTEMPT_NO),
@@ -166,12 +167,12 @@ fn assignment() -> Assign {
 
 fn reports() -> Reports {
     let reports = [Some(checkpoint()), None].map(|checkpoint| {
-        let mut stopped = ran(Err(Failure::Cancelled));
-        Arc::make_mut(&mut stopped).interruption = Some(Box::new(Interruption { checkpoint }));
+        let mut result = ran(Err(Failure::Cancelled));
+        Arc::make_mut(&mut result).interruption = Some(Box::new(Interruption { checkpoint }));
         AttemptReport {
             task: TaskId(300),
             attempt_no: ATTEMPT_NO,
-            end: AttemptEnd::Ran(stopped),
+            end: AttemptEnd::Ran(result),
         }
     });
     Reports {

@@ -1,5 +1,6 @@
-//! Checks the JSON names of wire types against `tests/json/`, which has one line for each sample.
-//! The names appear in journal exports and catalog snapshots.
+//! Checks the JSON field names of wire types against `tests/json/`, which has one line for each
+//! sample. The names must stay stable, because they appear in journal exports and catalog
+//! snapshots.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,7 +10,7 @@ use serde_json::Value;
 
 use crate::samples::samples;
 
-/// Lists the frames, so that a new one does not build without its golden file.
+/// Converts a frame's payload to JSON. The match is exhaustive, so every new frame must be listed.
 macro_rules! payload_json {
     ($frame:expr, $($name:ident)*) => {
         match $frame {
@@ -43,12 +44,12 @@ fn every_payload_has_the_names_it_had() {
         let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
             .join("tests/json")
             .join(&name);
-        if !path.exists() && std::env::var("MUSTER_GOLDEN").is_ok_and(|wish| wish == "write") {
+        if !path.exists() && std::env::var("MUSTER_GOLDEN").is_ok_and(|mode| mode == "write") {
             fs::write(&path, &lines).expect("the golden file is written");
         }
-        let wanted = fs::read_to_string(&path).unwrap_or_else(|_| panic!("{name} is missing"));
+        let expected = fs::read_to_string(&path).unwrap_or_else(|_| panic!("{name} is missing"));
         assert_eq!(
-            lines, wanted,
+            lines, expected,
             "{name}: programs read these names; keep them by #[serde(rename)]"
         );
     }

@@ -1,4 +1,4 @@
-//! Samples of the frames about keys and retries.
+//! Samples and encoding tests for the frames that carry idempotency keys and retries.
 
 use std::sync::Arc;
 
@@ -53,19 +53,19 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
     frames
 }
 
-fn submit(keys_of_groups: &[usize]) -> Frame {
+fn submit(key_counts: &[usize]) -> Frame {
     let key = WorkKey {
         name: [7; 16],
         identity: 300,
         options: 1,
     };
-    let group = |keys: &usize| TaskGroup {
+    let group = |key_count: &usize| TaskGroup {
         template: Arc::default(),
         tasks: vec![TaskBody::default(); 2],
-        keys: vec![key; *keys],
+        keys: vec![key; *key_count],
     };
     Frame::from(Submit {
-        groups: keys_of_groups.iter().map(group).collect(),
+        groups: key_counts.iter().map(group).collect(),
         ..Submit::default()
     })
 }

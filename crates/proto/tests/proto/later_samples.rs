@@ -1,4 +1,4 @@
-//! Sample frames with the fields that the latest schemas added.
+//! Sample frames for the golden-file tests, covering payload schemas 6 to 9.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use muster_proto::{
 
 use crate::samples::{body, demand, exhausted, path, ran, template_in_place};
 
-/// Frames with what schema 6 has added.
+/// Returns frames that use the fields added in schema 6.
 pub fn sixth_samples() -> Vec<Frame> {
     let outcomes = Outcomes {
         outcomes: vec![Outcome {
@@ -37,15 +37,15 @@ pub fn sixth_samples() -> Vec<Frame> {
     vec![outcomes.into(), demand(&["node7"], "matlab x86-64-v3")]
 }
 
-/// Frames with what schema 7 has added.
+/// Returns frames that use the fields added in schema 7.
 pub fn seventh_samples() -> Vec<Frame> {
-    let mut measured = ran(Ok(()));
-    Arc::make_mut(&mut measured).measured = ResourceUsage {
+    let mut result = ran(Ok(()));
+    Arc::make_mut(&mut result).measured = ResourceUsage {
         read_bytes: 4_096,
         written_bytes: 70_005,
         disk_bytes: 1 << 20,
         processor_level: 3,
-        ..measured.measured
+        ..result.measured
     };
     let attempt_no = AttemptNo {
         epoch: Epoch(1),
@@ -56,7 +56,7 @@ pub fn seventh_samples() -> Vec<Frame> {
         reports: vec![AttemptReport {
             task: TaskId(303),
             attempt_no,
-            end: AttemptEnd::Ran(measured.clone()),
+            end: AttemptEnd::Ran(result.clone()),
         }],
     };
     let outcome = |kind| Outcome {
@@ -72,7 +72,7 @@ pub fn seventh_samples() -> Vec<Frame> {
             outcome(OutcomeKind::Cancelled),
             outcome(OutcomeKind::Ran {
                 attempt_no,
-                ran: measured,
+                ran: result,
             }),
             outcome(OutcomeKind::GivenUp(exhausted(Resource::Processes))),
         ],
@@ -95,7 +95,7 @@ pub fn seventh_samples() -> Vec<Frame> {
     vec![reports.into(), outcomes.into(), offer.into()]
 }
 
-/// Frames with what schema 8 has added.
+/// Returns frames that use the fields added in schema 8.
 pub fn eighth_samples() -> Vec<Frame> {
     let mut status = StatusReply::default();
     (status.failed, status.pools) = (3, pools().pools.into());
@@ -127,7 +127,7 @@ pub fn pools() -> Pools {
 
 const KEY: SubmitKey = SubmitKey([7; 16]);
 
-/// A submit with every setting that version 8 has.
+/// Returns a submit that uses every setting of wire version 8.
 pub fn submit_with_settings() -> Submit {
     let software = body().inputs.first().cloned().map(Box::new);
     let template = Template {
@@ -160,7 +160,7 @@ pub fn submit_with_settings() -> Submit {
     }
 }
 
-/// Frames that together have every tagged field.
+/// Returns frames that together use the tagged fields of schema 9.
 pub fn ninth_samples() -> Vec<Frame> {
     let (base, path, signature) = ("/data".to_owned(), "out".to_owned(), Signature([8; 16]));
     let output_dir = Some(Arc::new(OutputDir {
@@ -225,7 +225,8 @@ fn about_protection() -> [Frame; 2] {
     [offer.into(), status.into()]
 }
 
-/// Frames of this kind about copies of masters, task numbers and states.
+/// Returns the samples for `kind`, if it is one of the frames about takeovers, projects, task
+/// numbering or task states.
 pub fn about_identity(kind: FrameKind) -> Vec<Frame> {
     let (master, epoch, range) = (MasterId(9), Epoch(300), (TaskId(2), TaskId(300)));
     let mut numbering = Numbering::consecutive(master, 3);

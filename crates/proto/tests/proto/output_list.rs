@@ -1,4 +1,5 @@
-//! Tests of the conversion between the encoded output list and the model's three lists.
+//! Tests the conversion between the single encoded output list and the three lists in `RunResult`:
+//! returned files, dropped files and lower limits.
 
 use muster_proto::legacy::outputs::{EntryKind, ListLayout, OutputEntry, join, split};
 use muster_proto::outcome::{
@@ -17,7 +18,7 @@ proptest! {
     fn a_result_is_decoded_as_it_was_encoded(seed: u64) {
         let mut ran = RunResult::clone(&Draw::new(seed).ran());
         prop_assert_eq!(tagged::read(&bytes_of(&ran)), Ok(ran.clone()));
-        // Workers of this release create results with the default layout.
+        // Also check the default layout, which current workers always use.
         ran.list_layout = ListLayout::default();
         prop_assert_eq!(tagged::read(&bytes_of(&ran)), Ok(ran));
     }
@@ -27,7 +28,8 @@ proptest! {
         let entries = Draw::new(seed).output_entries();
         let empty = RunResult::without_run("node7".to_owned(), Ok(()));
         let mut old = bytes_of(&empty);
-        // The encoding ends with two empty lists: the outputs and the tagged fields.
+        // The encoding ends with two empty lists, the outputs and the tagged fields. Replace them
+        // with the random entries and an empty field list.
         old.truncate(old.len() - 2);
         old.extend(bytes_of(&(&entries, 0u8)));
 
@@ -86,9 +88,9 @@ fn limits_are_listed_under_the_names_that_earlier_releases_show() {
 
 #[test]
 fn declared_output_accepts_only_location_entry_kinds() {
-    let declared = |kind| bytes_of(&(path("out"), OutputNeed::Required, ReturnWhen::Always, kind));
+    let encode_declaration = |kind| bytes_of(&(path("out"), OutputNeed::Required, ReturnWhen::Always, kind));
     let location = |kind| {
-        tagged::read::<OutputFile>(&declared(kind))
+        tagged::read::<OutputFile>(&encode_declaration(kind))
             .map(|output| output.location)
             .ok()
     };
@@ -108,27 +110,27 @@ fn drop_reason(kind: EntryKind) -> Option<DropReason> {
     unnamed.or((kind == EntryKind::Special).then_some(DropReason::Special))
 }
 
-/// Returns the file that an entry stands for.
+/// Returns the `ReturnedFile` that `entry` should decode to.
 fn returned_file(entry: &OutputEntry) -> ReturnedFile {
-    let at = |location| ReturnedFile::new(entry.name.clone(), entry.file, location);
+    let file_at = |location| ReturnedFile::new(entry.name.clone(), entry.file, location);
     let archive = ReturnedFile::archive(entry.name.clone(), entry.file);
     let unchanged = |file| ReturnedFile {
         is_unchanged: true,
         ..file
     };
     let file = match entry.kind {
-        EntryKind::Master => at(OutputLocation::Master),
-        EntryKind::Site => at(OutputLocation::Site),
-        EntryKind::Attributed(attributes) => at(OutputLocation::Master).with_attributes(attributes),
+        EntryKind::Master => file_at(OutputLocation::Master),
+        EntryKind::Site => file_at(OutputLocation::Site),
+        EntryKind::Attributed(attributes) => file_at(OutputLocation::Master).with_attributes(attributes),
         EntryKind::AttributedAtSite(attributes) => {
-            at(OutputLocation::Site).with_attributes(attributes)
+            file_at(OutputLocation::Site).with_attributes(attributes)
         }
         EntryKind::Unchanged(attributes) => {
-            unchanged(at(OutputLocation::Master).with_attributes(attributes))
+            unchanged(file_at(OutputLocation::Master).with_attributes(attributes))
         }
         EntryKind::Direct(attributes, number) => ReturnedFile {
             direct_number: std::num::NonZeroU64::new(number),
-            ..at(OutputLocation::Master).with_attributes(attributes)
+            ..file_at(OutputLocation::Master).with_attributes(attributes)
         },
         EntryKind::Packed => archive,
         EntryKind::UnchangedPack => unchanged(archive),

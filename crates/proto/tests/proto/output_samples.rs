@@ -1,4 +1,4 @@
-//! The frames about the live output of tasks.
+//! Sample requests and replies for reading a running task's output, for the golden-file tests.
 
 use muster_proto::TaskId;
 use muster_proto::wire::{
@@ -8,24 +8,24 @@ use muster_proto::wire::{
 use crate::samples::{MASTER, attempt_no, path};
 
 pub fn output_requests() -> Vec<Frame> {
-    let below = ReadOutput {
+    let forwarded_request = ReadOutput {
         ask: 300,
         master: Some(MASTER),
         task: TaskId(7),
         source: OutputSource::Stdout,
         from: 1 << 20,
     };
-    let of = |source| ReadOutput {
+    let user_request = |source| ReadOutput {
         master: None,
         source,
-        ..below.clone()
+        ..forwarded_request.clone()
     };
-    let asked = [
+    let user_requests = [
         OutputSource::Stderr,
         OutputSource::File(path("out/größe.log")),
     ]
-    .map(of);
-    [below].into_iter().chain(asked).map(Frame::from).collect()
+    .map(user_request);
+    [forwarded_request].into_iter().chain(user_requests).map(Frame::from).collect()
 }
 
 pub fn peeked() -> Vec<Frame> {
@@ -34,13 +34,13 @@ pub fn peeked() -> Vec<Frame> {
         at: 300,
         bytes: b"energy 7\n\xff".to_vec(),
     };
-    let unseen = [
+    let errors = [
         OutputUnavailable::Waiting,
         OutputUnavailable::Ended,
         OutputUnavailable::Unknown,
         OutputUnavailable::NoFile,
     ];
-    let seen = [Ok(chunk)].into_iter().chain(unseen.map(Err));
+    let seen = [Ok(chunk)].into_iter().chain(errors.map(Err));
     seen.map(|seen| Frame::from(ReadOutputReply { ask: 300, seen }))
         .collect()
 }

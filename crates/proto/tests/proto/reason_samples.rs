@@ -1,4 +1,5 @@
-//! A sample of every note, wait reason and `explain` line, in the order of their wire numbers.
+//! Sample status notes, wait reasons and `muster explain` lines, in the order of their enum
+//! variants.
 
 use muster_proto::counted::Counted;
 use muster_proto::outcome::{Failure, Loss, MixedInput, Resource};
@@ -122,7 +123,7 @@ pub fn wait_causes() -> Vec<WaitCause> {
     ]
 }
 
-/// Returns a line of each kind, and one for each reason, state and event.
+/// Returns one line for each kind of explanation, wait reason, state and event.
 #[rustfmt::skip]
 pub fn explanations() -> Vec<Explanation> {
     let cached = FileInCache { state: CacheState::Stored, is_retained: true, bytes: 10, pins: 1, wanted: 2, fetches: 1 };

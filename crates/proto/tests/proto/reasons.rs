@@ -1,4 +1,5 @@
-//! Reasons are sent as typed values, with a fallback text for readers that do not know the type.
+//! Tests that status notes and explanations are sent as typed values, with a fallback text for
+//! readers that do not know the type.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +41,8 @@ fn the_samples_lack_no_kind_of_note_or_wait() {
     }
     assert!(is_variant::<NoteKind>(note_kinds().len() - 1));
     assert!(!is_variant::<NoteKind>(note_kinds().len()));
-    // The last three causes are newer than the golden frames. The next test covers them.
+    // `wait_causes` omits the last three variants, which are newer than the golden files. The next
+    // test covers them.
     assert!(is_variant::<WaitCause>(wait_causes().len() + 2));
     assert!(!is_variant::<WaitCause>(wait_causes().len() + 3));
 }
@@ -75,7 +77,7 @@ fn each_reason_survives_the_wire() {
     }
 }
 
-/// The texts may be reworded, so the golden frames are read, and not compared with new ones.
+/// Decodes the golden frames instead of comparing bytes, because the fallback text may be reworded.
 #[test]
 fn the_types_of_version_10_are_read_as_they_were_written() {
     for kind in [
@@ -94,12 +96,12 @@ fn the_types_of_version_10_are_read_as_they_were_written() {
         if !std::fs::exists(&path).expect("a folder") {
             golden(&name, &Vec::from_iter(frames.iter().map(encoded)), "");
         }
-        let read = std::fs::read_to_string(&path).expect("a golden file");
-        let read = read.lines().map(|line| {
-            let byte = |at| u8::from_str_radix(&line[at..at + 2], 16).expect("digits");
+        let received = std::fs::read_to_string(&path).expect("a golden file");
+        let received = received.lines().map(|line| {
+            let byte = |offset| u8::from_str_radix(&line[offset..offset + 2], 16).expect("digits");
             decoded(&Vec::from_iter((0..line.len()).step_by(2).map(byte))).expect("a frame")
         });
-        assert_eq!(Vec::from_iter(read), frames, "new variants go to the end");
+        assert_eq!(Vec::from_iter(received), frames, "new variants go to the end");
     }
 }
 
@@ -110,18 +112,19 @@ fn released_peers_get_texts_alone() {
         let is_tagged = version == 9 && frame.kind().has_tagged_fields();
         let header = Header::read(*bytes.first_chunk().expect("a header")).expect("a valid one");
         assert_eq!(header.schema == 9, is_tagged, "{:?}", frame.kind());
-        // Version 8 has no views.
+        // Skip `InspectReply` for version 8, which does not have that frame.
         if version == 9 || frame.kind() != FrameKind::InspectReply {
-            let read = format!("{:?}", decoded(&bytes).expect("a frame"));
-            assert!(!read.contains("Typed"), "{read}");
+            let received = format!("{:?}", decoded(&bytes).expect("a frame"));
+            assert!(!received.contains("Typed"), "{received}");
         }
     }
 }
 
-/// On plain text, the `Sentence` methods match the same words that released clients match.
+/// Older clients classify a note by phrases in its text, as the `Sentence` methods do for plain
+/// text. The text and the typed value must therefore classify alike.
 #[test]
 fn a_released_peer_gets_the_key_words_of_notes() {
-    let facts = |note: &Sentence<Note>| {
+    let classify = |note: &Sentence<Note>| {
         let pools = ["gpu", "cpu"].map(|pool| note.is_about_pool("campus", pool));
         (
             note.site().map(str::to_owned),
@@ -138,20 +141,21 @@ fn a_released_peer_gets_the_key_words_of_notes() {
         ..StatusReply::default()
     };
 
-    let Some(Frame::StatusReply(read)) = decoded(&encoded_for(9, &status.clone().into())) else {
+    let Some(Frame::StatusReply(received)) = decoded(&encoded_for(9, &status.clone().into())) else {
         panic!("a status");
     };
 
-    assert_eq!(read.notes.len(), status.notes.len());
-    for (text, typed) in read.notes.iter().zip(&status.notes) {
-        // A released peer shows the note of a failing host for all sites.
+    assert_eq!(received.notes.len(), status.notes.len());
+    for (text, typed) in received.notes.iter().zip(&status.notes) {
+        // Skip the failing-host note. An older peer cannot extract its site, and shows it for all
+        // sites.
         if !text.to_string().contains("--exclude") {
-            assert_eq!(facts(text), facts(typed), "{text}");
+            assert_eq!(classify(text), classify(typed), "{text}");
         }
     }
     let obstacles = Vec::from_iter(status.obstacles().map(ToString::to_string));
-    assert_eq!(read.pool_notes[..], obstacles[..]);
-    assert_eq!(read.obstacles().count(), obstacles.len());
+    assert_eq!(received.pool_notes[..], obstacles[..]);
+    assert_eq!(received.obstacles().count(), obstacles.len());
     assert!(
         obstacles
             .iter()
@@ -175,18 +179,18 @@ fn a_released_peer_gets_the_key_words_of_explanations() {
 
 #[test]
 fn a_kind_of_a_later_release_is_shown_as_its_text() {
-    let mut known = Vec::new();
+    let mut known_kind = Vec::new();
     tagged::append(
         &Note {
             origin: None,
             kind: NoteKind::MasterDiskFull,
         },
-        &mut known,
+        &mut known_kind,
     );
-    let with_further_field = [known.clone(), vec![1]].concat();
+    let with_further_field = [known_kind.clone(), vec![1]].concat();
     let mut field = Vec::new();
     tagged::append(
-        &vec![vec![0, 120, 7], with_further_field, known],
+        &vec![vec![0, 120, 7], with_further_field, known_kind],
         &mut field,
     );
     let mut notes = ["a new kind", "a new field", "a known kind"].map(Sentence::<Note>::cut_text);
@@ -209,11 +213,11 @@ fn oversized_or_unprintable_typed_value_is_sent_as_short_text() {
             notes: vec![NoteKind::JournalFailed { error }.into()],
             ..StatusReply::default()
         };
-        let Some(Frame::StatusReply(read)) = decoded(&encoded(&status.into())) else {
+        let Some(Frame::StatusReply(received)) = decoded(&encoded(&status.into())) else {
             panic!("a status");
         };
         assert!(
-            matches!(&read.notes[..], [Sentence::Text(text)] if text.len() <= EXPLAINED_BYTES_MAX)
+            matches!(&received.notes[..], [Sentence::Text(text)] if text.len() <= EXPLAINED_BYTES_MAX)
         );
     }
 }
@@ -230,11 +234,11 @@ fn a_type_with_a_control_character_is_refused() {
         ..StatusReply::default()
     };
     let mut bytes = encoded(&status.into());
-    let in_type = bytes
+    let typed_name_offset = bytes
         .iter()
         .rposition(|byte| *byte == b'~')
         .expect("the name");
-    bytes[in_type] = 0x1b;
+    bytes[typed_name_offset] = 0x1b;
     assert_eq!(decoded(&bytes), None);
 }
 
@@ -258,9 +262,9 @@ fn notes_are_alike_if_only_their_numbers_differ() {
         .into()
     };
     let as_text = |note: Sentence<Note>| Sentence::Text(note.to_sent_text());
-    for form in [std::convert::identity, as_text] {
-        assert!(form(share("p1", 10)).is_like(&share("p1", 20)));
-        assert!(!form(share("p1", 10)).is_like(&share("p2", 10)));
+    for convert in [std::convert::identity, as_text] {
+        assert!(convert(share("p1", 10)).is_like(&share("p1", 20)));
+        assert!(!convert(share("p1", 10)).is_like(&share("p2", 10)));
     }
 }
 
@@ -268,7 +272,7 @@ fn notes() -> Vec<Sentence<Note>> {
     note_kinds().into_iter().map(Sentence::from).collect()
 }
 
-/// Returns each frame that has sentences, with samples of them.
+/// Returns a sample of each frame that contains sentences.
 fn frames() -> Vec<Frame> {
     frames_with(notes())
 }
@@ -287,13 +291,13 @@ fn released_frames() -> Vec<Frame> {
 
 fn frames_with(notes: Vec<Sentence<Note>>) -> Vec<Frame> {
     let relayed = Sentence::<Note>::from(NoteKind::ForemanDiskFull).relayed_from(&foreman());
-    let few = vec![Sentence::cut_text("of an earlier release"), relayed];
+    let short_list = vec![Sentence::cut_text("of an earlier release"), relayed];
     let status = |notes| StatusReply {
         notes,
         ..StatusReply::default()
     };
     let overview = Overview {
-        status: status(few.clone()),
+        status: status(short_list.clone()),
         queues: vec![WaitingQueue {
             tasks: 2,
             last: TaskId(8),
@@ -303,7 +307,7 @@ fn frames_with(notes: Vec<Sentence<Note>>) -> Vec<Frame> {
         ..Overview::default()
     };
     let page = WorkerPage {
-        notes: few,
+        notes: short_list,
         ..WorkerPage::default()
     };
     let excluded = NoteKind::SubmitterExcluded {

@@ -1,4 +1,5 @@
-//! Samples of the frames and fields about reserves.
+//! Samples and encoding tests for reserves: waiting tasks that a site may start while its master is
+//! unreachable.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{

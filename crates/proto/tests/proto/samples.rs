@@ -1,4 +1,5 @@
-//! A sample of every frame, for the golden files.
+//! A sample of every frame, for the golden-file tests. A schema is a numbered revision of a frame's
+//! payload format.
 
 use std::sync::Arc;
 
@@ -31,7 +32,7 @@ use crate::status_samples::{about_data, about_processes, explained, status_reply
 
 pub const MASTER: MasterId = MasterId(0x1122_3344_5566_7788);
 
-/// A frame of a kind that has nothing but attempts.
+/// Builds a frame whose payload is only a master and a list of attempts.
 pub fn frame_about_attempts(
     kind: FrameKind,
     master: MasterId,
@@ -379,7 +380,7 @@ const ATTRIBUTES: FileAttributes = FileAttributes {
 };
 
 pub fn template_in_place() -> Template {
-    let place = InPlace {
+    let in_place = InPlace {
         directory: "/data/user/caf\u{efe9}".to_owned(),
         inode: 1 << 40,
         marker: "/data/user/.local/state/muster/in-place/1".to_owned(),
@@ -390,7 +391,7 @@ pub fn template_in_place() -> Template {
         command: Command::Exec(Argv::new(&["./fold"]).expect("good words")),
         grace: Some(Span::secs(30)),
         streams: vec!["input".to_owned()],
-        in_place: Some(place),
+        in_place: Some(in_place),
         running_max: Some(10),
         ..template(Algorithm::FirstCome)
     }
@@ -545,7 +546,7 @@ pub fn body() -> TaskBody {
 }
 
 fn assign() -> Frame {
-    let every = Algorithm::ALL
+    let algorithm_templates = Algorithm::ALL
         .iter()
         .zip(1..)
         .map(|((algorithm, _), id)| (TemplateId(id), template(*algorithm)));
@@ -560,7 +561,7 @@ fn assign() -> Frame {
         usage_elsewhere: Vec::new(),
         master: MASTER,
         epoch: Epoch(2),
-        templates: every
+        templates: algorithm_templates
             .chain([(TemplateId(300), noop())])
             .map(|(id, template)| (id, Arc::new(template)))
             .collect(),
@@ -583,7 +584,8 @@ pub fn exhausted(resource: Resource) -> Failure {
     }
 }
 
-/// Returns every failure of the first schema. The exhaustive match keeps the list complete.
+/// Returns every failure in schema 1. Each match arm yields the next failure, so the exhaustive
+/// match keeps the list complete.
 fn failures() -> Vec<Failure> {
     let next = |failure: &Failure| match failure {
         Failure::Exit(_) => Some(Failure::Signal(9)),

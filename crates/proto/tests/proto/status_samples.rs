@@ -1,4 +1,5 @@
-//! The frames about a whole federation: its status, and what it trusts.
+//! Sample frames for the golden-file tests: status replies, explanations, trust lists and site
+//! storage lookups.
 
 use muster_proto::certificates::{RevokedKey, Successor, Trust, TrustList};
 use muster_proto::reason::Sentence;
@@ -11,7 +12,7 @@ use muster_proto::{Digest, Epoch, MasterId, Peer, Role};
 
 use crate::samples::{digest, path};
 
-/// What the processes of a federation tell each other about themselves.
+/// Returns a sample `Trust` or `MasterProcess` frame, depending on `kind`.
 pub fn about_processes(kind: FrameKind) -> Frame {
     if kind == FrameKind::Trust {
         trust()
@@ -20,7 +21,7 @@ pub fn about_processes(kind: FrameKind) -> Frame {
     }
 }
 
-/// A request for a file at a site, and its answers.
+/// Returns sample `FindData` requests or `FoundData` replies, depending on `kind`.
 pub fn about_data(kind: FrameKind) -> Vec<Frame> {
     if kind == FrameKind::FindData {
         let find = |master| FindData {

@@ -1,4 +1,5 @@
-//! Sample frames for site storage, and the syntax of an output destination.
+//! Sample frames for writing outputs to a site's storage, and a test of the `SITE:NAME/PATH`
+//! destination syntax.
 
 use muster_proto::task::{DataPlace, FileRef};
 use muster_proto::wire::{

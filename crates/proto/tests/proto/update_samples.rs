@@ -1,4 +1,5 @@
-//! Samples of the frames of updates and of the ledger.
+//! Sample frames for task updates and usage accounting, and a test of how they are downgraded for
+//! older peers.
 
 use muster_proto::task::{FailureLimit, TaskChanges, Template};
 use muster_proto::usage::UsageRows;

@@ -1,4 +1,4 @@
-//! Frames that views use.
+//! Sample activity reports and monitoring queries, for the golden-file tests.
 
 use muster_proto::logs::load_history::LoadSample;
 use muster_proto::phase::{Phase, PhaseCounts};
@@ -28,7 +28,7 @@ const PHASES: PhaseCounts = PhaseCounts {
     forgotten: 9,
 };
 
-/// Returns the samples of one kind.
+/// Returns the samples for `kind`.
 pub fn of(kind: FrameKind) -> Vec<Frame> {
     let worker = WorkerActivity {
         unoffered_cores: 0,

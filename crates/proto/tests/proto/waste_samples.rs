@@ -1,4 +1,5 @@
-//! Samples of the frames about waiting tasks, failing hosts and the ends of jobs.
+//! Samples and encoding tests for the frames that report queued tasks, failing hosts and ended
+//! batch jobs.
 
 use std::sync::Arc;
 
@@ -26,14 +27,14 @@ fn frames_about_hosts_and_jobs_have_the_bytes_they_had() {
         }],
         ..Pools::default()
     });
-    let mut moved = ran(Err(Failure::Exit(127)));
-    let run = Arc::make_mut(&mut moved);
+    let mut moved_result = ran(Err(Failure::Exit(127)));
+    let run = Arc::make_mut(&mut moved_result);
     (run.moves, run.kind_works_here) = (2, true);
     let outcomes = outcomes([
         OutcomeKind::GivenUp(Failure::OutlastsJobs(job_end(JobEndCause::TimeLimit))),
         OutcomeKind::Ran {
             attempt_no: attempt_no(1),
-            ran: moved,
+            ran: moved_result,
         },
     ]);
     for frame in [pools, outcomes] {
@@ -45,13 +46,14 @@ fn frames_about_hosts_and_jobs_have_the_bytes_they_had() {
 
 #[test]
 fn a_peer_of_version_9_gets_a_failure_that_it_knows() {
-    let outlasted = Failure::OutlastsJobs(job_end(JobEndCause::TimeLimit));
-    let sent = encoded_for(9, &outcomes([OutcomeKind::GivenUp(outlasted)]));
-    let known = outcomes([OutcomeKind::GivenUp(Failure::TimeLimit)]);
-    assert_eq!(decoded(&sent), Some(known));
+    let failure = Failure::OutlastsJobs(job_end(JobEndCause::TimeLimit));
+    let sent = encoded_for(9, &outcomes([OutcomeKind::GivenUp(failure)]));
+    let expected = outcomes([OutcomeKind::GivenUp(Failure::TimeLimit)]);
+    assert_eq!(decoded(&sent), Some(expected));
 }
 
-/// Returns a frame with only the capabilities that the release with wire version 9 has.
+/// Removes the capabilities added after wire version 9 from an `Offer`, so that it matches the
+/// golden files.
 pub fn as_released(mut frame: Frame) -> Frame {
     if let Frame::Offer(offer) = &mut frame {
         offer.capabilities = offer.capabilities.without(

@@ -1,5 +1,5 @@
-//! A weight is an upper bound on the encoded size, so a batch that is split by weight always fits
-//! in a frame.
+//! Tests that each `weight` method is an upper bound on the encoded size, so that a batch split by
+//! weight always fits in a frame.
 
 use muster_proto::batch::cut;
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX, FRAME_BYTES_MAX};
@@ -68,14 +68,14 @@ fn the_status_of_a_master_with_every_child_it_may_have_fits_a_frame() {
         rtt_us: u64::MAX,
     };
     let children = muster_proto::limits::CHILDREN_MAX;
-    let whole = StatusReply {
+    let full_status = StatusReply {
         links: (0..children).map(link).collect(),
         ..StatusReply::default()
     };
-    let cut = whole.clone().cut();
-    let left_out = children - cut.links.len();
+    let cut = full_status.clone().cut();
+    let omitted = children - cut.links.len();
     let notes = Vec::from_iter(cut.notes.iter().map(ToString::to_string));
-    assert_eq!(notes, [format!("{left_out} more links are not listed")]);
+    assert_eq!(notes, [format!("{omitted} more links are not listed")]);
     assert!(
         cut.links.len() > 4_000,
         "{} links are listed",
@@ -84,17 +84,17 @@ fn the_status_of_a_master_with_every_child_it_may_have_fits_a_frame() {
     let bytes = encoded(&Frame::from(cut));
     assert!(bytes.len() <= FRAME_BYTES_MAX && decoded(&bytes).is_some());
 
-    let few = StatusReply {
-        links: whole.links[..9].to_vec(),
-        ..whole
+    let small_status = StatusReply {
+        links: full_status.links[..9].to_vec(),
+        ..full_status
     };
-    assert_eq!(few.clone().cut(), few);
+    assert_eq!(small_status.clone().cut(), small_status);
 }
 
 #[test]
 fn full_batch_of_fixed_size_elements_fits_a_frame() {
     // A varint takes at most ten bytes for 64 bits and five for 32. A held attempt is the largest
     // fixed-size element.
-    let held = 4 * 10 + 4 * 5;
-    assert!(BATCH_MAX * held <= BODY_BYTES_MAX);
+    let held_attempt_bytes = 4 * 10 + 4 * 5;
+    assert!(BATCH_MAX * held_attempt_bytes <= BODY_BYTES_MAX);
 }

@@ -115,10 +115,10 @@ impl Draw {
             SubmitRefusal::Leaving,
             SubmitRefusal::MissingFile,
         ]);
-        let taken = (self.task(), self.small());
+        let accepted = (self.task(), self.small());
         Submitted {
             sequence: self.number(),
-            result: if self.flag() { Ok(taken) } else { Err(refusal) },
+            result: if self.flag() { Ok(accepted) } else { Err(refusal) },
         }
     }
 
@@ -289,7 +289,7 @@ impl Draw {
         RetainFiles { master, files }
     }
 
-    /// A frame of any kind, within every limit.
+    /// Returns a valid frame of a random kind.
     pub fn frame(&mut self) -> Frame {
         let kind = self.of(FrameKind::ALL);
         self.frame_of(kind)
@@ -452,7 +452,7 @@ impl Draw {
     }
 }
 
-/// Returns a frame of a kind that names only tasks.
+/// Builds a frame whose payload is only a list of task ranges.
 fn frame_about_ranges(kind: FrameKind, ranges: Vec<(TaskId, TaskId)>) -> Frame {
     if kind == FrameKind::CancelTasks {
         CancelTasks { ranges }.into()
