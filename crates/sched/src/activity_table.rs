@@ -1,7 +1,8 @@
-//! Tracks the activity that the children of a master or foreman report.
+//! Tracks what each child (a connected worker or foreman) reports that it is running, for status
+//! output and worker lists.
 //!
 //! Leases do not show how many tasks are running, because a child holds more tasks than it runs.
-//! They are used as an estimate only for children of an earlier release, which send no reports.
+//! Leases serve as an estimate only for children on an earlier release, which send no reports.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use muster_proto::{LinkId, MasterId, Peer, Resources, Role, Span, Time};
 
 use crate::{ChildId, ChildRegistry, KnownWorkers, Scheduler};
 
-/// The minimum total size at which the status mentions the slots' copies of inputs.
+/// The status mentions the workers' copies of input files only if they total at least this size.
 const COPIES_NOTED_BYTES_MIN: u64 = 32 << 20;
 
 /// The last report of each connected child.
@@ -25,7 +26,7 @@ pub struct ActivityTable {
     /// under its site.
     foreman: Option<Peer>,
     children: BTreeMap<LinkId, ChildActivity>,
-    /// The paused pools of each process that starts jobs, with their site.
+    /// For each link to a process that submits batch jobs: its site, and its paused worker pools.
     paused: BTreeMap<LinkId, (String, Vec<String>)>,
 }
 
@@ -43,7 +44,7 @@ struct ChildActivity {
 }
 
 impl ActivityTable {
-    /// Creates the table of a foreman. A master uses the default table.
+    /// Creates the table for a foreman. A master uses `Default` instead.
     pub fn of_foreman(foreman: Peer) -> ActivityTable {
         ActivityTable {
             foreman: Some(foreman),
@@ -51,7 +52,6 @@ impl ActivityTable {
         }
     }
 
-    /// Adds a child.
     pub fn connect(&mut self, link: LinkId, child: ChildId, peer: Peer) {
         let activity = ChildActivity {
             child,
@@ -72,7 +72,7 @@ impl ActivityTable {
         self.paused.remove(&link);
     }
 
-    /// Notes the host and the shape of a worker.
+    /// Records a child's host, wire version and resources from its offer.
     pub fn set_offer(&mut self, link: LinkId, offer: &Offer) {
         if let Some(child) = self.children.get_mut(&link) {
             child.host.clone_from(&offer.host);
@@ -101,7 +101,7 @@ impl ActivityTable {
         }
     }
 
-    /// Notes which pools of a process that starts jobs are paused.
+    /// Records which of the pools at `link` are paused.
     pub fn set_paused(&mut self, link: LinkId, frame: &Pools) {
         let site = frame.pools.first().map(|pool| pool.site.clone());
         match site.filter(|_| !frame.paused.is_empty()) {
@@ -112,7 +112,7 @@ impl ActivityTable {
 
     /// Returns a note about the disk space that workers use for copies of inputs, if it is large.
     pub fn copies_note(&self) -> Option<NoteKind> {
-        let kept = self
+        let copy_sizes = self
             .children
             .values()
             .filter_map(|child| match &child.report {
@@ -121,7 +121,7 @@ impl ActivityTable {
                 }
                 Some((Activity::Sites(_), _)) | None => None,
             });
-        let (workers, bytes) = kept.fold((0, 0_u64), |sum, bytes| {
+        let (workers, bytes) = copy_sizes.fold((0, 0_u64), |sum, bytes| {
             (sum.0 + 1, sum.1.saturating_add(bytes))
         });
         (bytes >= COPIES_NOTED_BYTES_MIN).then_some(NoteKind::SlotCopies { workers, bytes })
@@ -133,16 +133,16 @@ impl ActivityTable {
             .children
             .values()
             .filter_map(|child| match &child.report {
-                Some((Activity::Worker(worker), at)) => Some((&child.peer, worker, *at)),
+                Some((Activity::Worker(worker), reported_at)) => Some((&child.peer, worker, *reported_at)),
                 Some((Activity::Sites(_), _)) | None => None,
             });
-        let notes = reports.flat_map(move |(peer, worker, at)| {
+        let notes = reports.flat_map(move |(peer, worker, reported_at)| {
             worker
                 .stalled_disks
                 .iter()
                 .map(move |disk| NoteKind::DiskStalled {
                     worker: Some(peer.clone()),
-                    disk: disk.after(now.since(at)),
+                    disk: disk.after(now.since(reported_at)),
                 })
         });
         notes.take(muster_proto::limits::STALLED_DISKS_MAX)
@@ -154,7 +154,7 @@ impl ActivityTable {
         child.is_some_and(|child| child.report.is_some())
     }
 
-    /// Returns the summary of each site, by name. Costs O(children + running tasks).
+    /// Returns a summary for each site, sorted by name. Costs O(children + running tasks).
     pub fn sites(&self, children: &ChildRegistry, sched: &Scheduler) -> Vec<SiteActivity> {
         let mut sites = BTreeMap::new();
         if let Some(foreman) = &self.foreman {
@@ -180,9 +180,9 @@ impl ActivityTable {
             }
             match &child.report {
                 Some((Activity::Worker(worker), _)) => add_worker(site, worker),
-                Some((Activity::Sites(below), _)) => {
-                    for part in below {
-                        add_site(self.entry(&mut sites, &part.site), part);
+                Some((Activity::Sites(reported_sites), _)) => {
+                    for reported in reported_sites {
+                        add_site(self.entry(&mut sites, &reported.site), reported);
                     }
                 }
                 None => add_estimate(site, child, sched),
@@ -206,8 +206,8 @@ impl ActivityTable {
         sites.into_values().take(SITES_LISTED_MAX).collect()
     }
 
-    /// Returns a page of this process's own workers, starting after the key `after`, with the tasks
-    /// of `master`.
+    /// Returns a page of directly connected workers, starting after the key `after`. Lists only
+    /// `master`'s tasks.
     pub fn workers(
         &self,
         now: Time,
@@ -239,16 +239,16 @@ impl ActivityTable {
                 ..child.describe(now, master, sched)
             }
         }));
-        let earlier = self.foremen().filter(|(_, child)| child.report.is_none());
-        page.notes.extend(earlier.map(|(_, child)| {
+        let legacy_foremen = self.foremen().filter(|(_, child)| child.report.is_none());
+        page.notes.extend(legacy_foremen.map(|(_, child)| {
             let foreman = child.peer.clone();
             NoteKind::ListsNoWorkers { foreman }.into()
         }));
         let reporting = self.foremen().filter(|(_, child)| child.report.is_some());
         let foremen = reporting.map(|(link, child)| {
             let leases = sched.leases_of(child.child);
-            let own = leases.filter(|key| after.is_none() && Some(key.master) == master);
-            (*link, own.map(|key| key.task).collect())
+            let master_leases = leases.filter(|key| after.is_none() && Some(key.master) == master);
+            (*link, master_leases.map(|key| key.task).collect())
         });
         KnownWorkers {
             page,
@@ -268,18 +268,17 @@ impl ActivityTable {
         }
     }
 
-    /// Returns the summary of a site. A missing summary is created with this process's site as its
-    /// parent.
+    /// Returns a site's summary, creating it with this process's site as its parent if necessary.
     fn entry<'a, 'b>(
         &self,
         sites: &'b mut BTreeMap<&'a str, SiteActivity>,
         site: &'a str,
     ) -> &'b mut SiteActivity {
         sites.entry(site).or_insert_with(|| {
-            let own = self.foreman.as_ref().map(|foreman| &foreman.site);
+            let local_site = self.foreman.as_ref().map(|foreman| &foreman.site);
             SiteActivity {
                 site: site.to_owned(),
-                parent_site: own.filter(|own| *own != site).cloned().unwrap_or_default(),
+                parent_site: local_site.filter(|local_site| *local_site != site).cloned().unwrap_or_default(),
                 ..SiteActivity::default()
             }
         })
@@ -287,18 +286,18 @@ impl ActivityTable {
 }
 
 impl ChildActivity {
-    /// Describes a worker, without its key.
+    /// Describes a worker. The caller fills in the key.
     fn describe(&self, now: Time, master: Option<MasterId>, sched: &Scheduler) -> WorkerInfo {
         let estimate;
-        let (worker, age) = if let Some((Activity::Worker(worker), at)) = &self.report {
-            (worker, now.since(*at))
+        let (worker, age) = if let Some((Activity::Worker(worker), reported_at)) = &self.report {
+            (worker, now.since(*reported_at))
         } else {
             estimate = self.estimate(sched);
             (&estimate, Span::ZERO)
         };
-        let (own, others): (Vec<&ActiveTask>, Vec<_>) =
+        let (master_tasks, others): (Vec<&ActiveTask>, Vec<_>) =
             (worker.tasks.iter()).partition(|task| Some(task.key.master) == master);
-        let tasks = own
+        let tasks = master_tasks
             .into_iter()
             .take(ACTIVE_TASKS_MAX)
             .map(|task| WorkerTask {
@@ -358,29 +357,30 @@ fn add_estimate(site: &mut SiteActivity, child: &ChildActivity, sched: &Schedule
         let cores_milli = u64::from(sched.slot_count(child.child)) * 1_000;
         site.cores_milli = site.cores_milli.saturating_add(cores_milli);
     }
-    // A child that has only just connected has no tasks yet.
+    // Flag an estimate only if the child has leases, because a newly connected child has no report
+    // yet either.
     site.is_estimate |= sched.lease_count(child.child) > 0;
     add_worker(site, &child.estimate(sched));
 }
 
-fn add_site(site: &mut SiteActivity, part: &SiteActivity) {
-    if !part.parent_site.is_empty() {
-        site.parent_site.clone_from(&part.parent_site);
+fn add_site(site: &mut SiteActivity, reported: &SiteActivity) {
+    if !reported.parent_site.is_empty() {
+        site.parent_site.clone_from(&reported.parent_site);
     }
-    site.workers = site.workers.saturating_add(part.workers);
-    site.cores_milli = site.cores_milli.saturating_add(part.cores_milli);
-    site.used_cores_milli = site.used_cores_milli.saturating_add(part.used_cores_milli);
-    site.gpus_milli = site.gpus_milli.saturating_add(part.gpus_milli);
-    site.used_gpus_milli = site.used_gpus_milli.saturating_add(part.used_gpus_milli);
-    site.is_silent |= part.is_silent;
-    site.is_estimate |= part.is_estimate;
-    add_paused(site, &part.paused_pools);
-    for (master, load) in &part.loads {
+    site.workers = site.workers.saturating_add(reported.workers);
+    site.cores_milli = site.cores_milli.saturating_add(reported.cores_milli);
+    site.used_cores_milli = site.used_cores_milli.saturating_add(reported.used_cores_milli);
+    site.gpus_milli = site.gpus_milli.saturating_add(reported.gpus_milli);
+    site.used_gpus_milli = site.used_gpus_milli.saturating_add(reported.used_gpus_milli);
+    site.is_silent |= reported.is_silent;
+    site.is_estimate |= reported.is_estimate;
+    add_paused(site, &reported.paused_pools);
+    for (master, load) in &reported.loads {
         site.load_mut(*master).add(load);
     }
 }
 
 fn add_paused(site: &mut SiteActivity, pools: &[String]) {
-    let room = PAUSED_POOLS_MAX.saturating_sub(site.paused_pools.len());
-    site.paused_pools.extend(pools.iter().take(room).cloned());
+    let remaining = PAUSED_POOLS_MAX.saturating_sub(site.paused_pools.len());
+    site.paused_pools.extend(pools.iter().take(remaining).cloned());
 }

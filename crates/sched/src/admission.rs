@@ -5,14 +5,15 @@
 //! continues, while the others release their inputs and are parked. Parked tasks are readmitted in
 //! order as space becomes available.
 //!
-//! Both workers and foremen use this module. The size of the disk does not say what fits, because
-//! other processes write to it too. So the limit is learned: it falls to what is needed when the
-//! disk is full ([`Admission::limit`]), and rises with each file that is stored
-//! ([`Admission::raise_limit`]).
+//! Both workers and foremen use this module. The disk's size does not tell how much fits, because
+//! other processes write to it too. The limit is therefore learned: when the disk fills up, it
+//! drops to the total size of the files that admitted tasks need ([`Admission::limit`]), and it
+//! rises with each file that is stored ([`Admission::raise_limit`]).
 
 use std::collections::BTreeSet;
 
-/// The parked tasks, and how much space is known to exist. `K` is a task with its position in the order.
+/// The parked tasks and the learned space limit. `K` identifies a task, and sorts in admission
+/// order.
 #[derive(Debug)]
 pub struct Admission<K> {
     /// The limit on the total size of needed files. A task may exceed the limit only if no other
@@ -31,20 +32,21 @@ impl<K> Default for Admission<K> {
 }
 
 impl<K: Copy + Ord> Admission<K> {
-    /// Whether the disk has been full, so that tasks are admitted one after the other.
+    /// Returns whether a limit applies, because the disk has been full.
     pub fn is_limited(&self) -> bool {
         self.bytes_max < u64::MAX
     }
 
-    /// Limits admission after the disk was full: no more than `needed` bytes are known to fit.
-    pub fn limit(&mut self, needed: u64) {
-        self.bytes_max = needed;
+    /// Sets the limit to `needed_bytes` after the disk was found full.
+    pub fn limit(&mut self, needed_bytes: u64) {
+        self.bytes_max = needed_bytes;
     }
 
-    /// Raises the limit after a file of `bytes` was stored while `needed` bytes were needed.
-    pub fn raise_limit(&mut self, needed: u64, bytes: u64) {
+    /// Raises the limit after a file of size `bytes` was stored. `needed_bytes` is the total that
+    /// admitted tasks currently need.
+    pub fn raise_limit(&mut self, needed_bytes: u64, bytes: u64) {
         if self.is_limited() {
-            self.bytes_max = self.bytes_max.max(needed).saturating_add(bytes);
+            self.bytes_max = self.bytes_max.max(needed_bytes).saturating_add(bytes);
         }
     }
 
@@ -68,10 +70,11 @@ impl<K: Copy + Ord> Admission<K> {
         self.parked.contains(&task)
     }
 
-    /// Whether `missing` more bytes are known to fit in addition to `needed` bytes.
-    pub fn has_space(&self, needed: u64, missing: u64) -> bool {
+    /// Returns whether a task that must fetch `missing_bytes` fits in addition to the `needed_bytes` that
+    /// admitted tasks use.
+    pub fn has_space(&self, needed_bytes: u64, missing_bytes: u64) -> bool {
         // If no file is needed, waiting would free no space, so admit the task to find out whether
         // it fits.
-        needed == 0 || needed.saturating_add(missing) <= self.bytes_max
+        needed_bytes == 0 || needed_bytes.saturating_add(missing_bytes) <= self.bytes_max
     }
 }

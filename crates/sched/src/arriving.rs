@@ -1,9 +1,10 @@
-//! Results whose files a parent fetches from a child before it acknowledges them.
+//! Downloads a result's output files from a child (worker or foreman). The parent acknowledges the
+//! result only once it has all of them.
 //!
-//! On a full disk, several results may each hold some of their files, so that none can complete.
-//! One result then continues. The others are deferred: the parent discards their downloaded files,
-//! and the children keep the results. Deferred results are resumed in groups that double in size
-//! (X11).
+//! On a full disk, several results may each hold some of their files, so that none can complete. To
+//! avoid this deadlock (guarantee X11), one result continues and the others are deferred: the
+//! parent discards their downloaded files, and the children keep the results. Deferred results are
+//! resumed in groups that double in size.
 
 use std::collections::VecDeque;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,12 +41,12 @@ pub struct ArrivingResult {
 #[derive(Debug)]
 pub struct ResultFetches<K> {
     fetches: BTreeMap<(LinkId, Digest), ResultFetch<K>>,
-    /// Results that are not fetched for lack of space, in the order in which they are resumed.
+    /// Results that were deferred for lack of space, in the order in which they resume.
     deferred: VecDeque<K>,
     /// The results whose fetches must finish before more deferred results are resumed.
     admitted: BTreeSet<K>,
-    /// The fetches that found the disk full on their last attempt. This is a separate set because
-    /// every turn queries it.
+    /// The fetches that found the disk full on their last attempt. Kept as a separate set because
+    /// every event loop iteration queries it.
     out_of_space: BTreeSet<(LinkId, Digest)>,
 }
 
@@ -55,7 +56,7 @@ struct ResultFetch<K> {
     urgency: Urgency,
     failures: u8,
 
-    /// The attempts that have found the disk full since results were last deferred.
+    /// How often the fetch has found the disk full since results were last deferred.
     full_disks: u8,
     /// Whether the file is wanted even if no result waits for it.
     is_requested: bool,
@@ -63,12 +64,12 @@ struct ResultFetch<K> {
     waiting: BTreeSet<K>,
 }
 
-/// What happens after the fetch of a result's file has ended.
+/// The state of a result's file after a fetch attempt has ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ResultFetchEnd<K> {
     /// The file is stored. These results waited for it.
     Stored(FileRef, BTreeSet<K>),
-    /// The file is fetched again: the result is safe at the child until then.
+    /// The fetch is being retried. The child keeps the result meanwhile.
     Retried,
     /// The file cannot be fetched. These results waited for it.
     Failed(BTreeSet<K>),
@@ -159,7 +160,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
         ResultFetchEnd::Retried
     }
 
-    /// Notes that a result does not wait for its files any more.
+    /// Removes a result from the fetches that it waits for, and from the deferred list.
     pub fn cancel(&mut self, key: K, result: &ArrivingResult) {
         for digest in &result.missing {
             if let Some(fetch) = self.fetches.get_mut(&(result.link, *digest)) {
@@ -171,7 +172,8 @@ impl<K: Ord + Copy> ResultFetches<K> {
         }
     }
 
-    /// Whether every fetch has found the disk full again, after idle files were deleted.
+    /// Returns whether every fetch has repeatedly found the disk full, even after idle files were
+    /// deleted.
     pub fn is_stuck(&self) -> bool {
         !self.fetches.is_empty()
             && self
@@ -180,33 +182,33 @@ impl<K: Ord + Copy> ResultFetches<K> {
                 .all(|fetch| fetch.full_disks >= FULL_DISKS_MAX)
     }
 
-    /// Defers all results except the one with the fewest missing bytes, and returns them. If only
-    /// one result is stuck, the next deferred result gets a turn, because the stuck result may
-    /// never fit.
+    /// Defers all results except the one with the fewest missing bytes, and returns the deferred
+    /// results. A lone stuck result is deferred too if others are waiting, because it may never
+    /// fit.
     pub fn defer(&mut self) -> Vec<K> {
-        let mut lacking: BTreeMap<K, u64> = BTreeMap::new();
+        let mut missing_bytes: BTreeMap<K, u64> = BTreeMap::new();
         for fetch in self.fetches.values() {
             for key in &fetch.waiting {
-                let sum = lacking.entry(*key).or_default();
+                let sum = missing_bytes.entry(*key).or_default();
                 *sum = sum.saturating_add(fetch.bytes);
             }
         }
-        let least = lacking
+        let smallest = missing_bytes
             .iter()
             .min_by_key(|(_, bytes)| **bytes)
             .map(|(key, _)| *key);
-        let kept = least.filter(|_| lacking.len() > 1 || self.deferred.is_empty());
+        let continuing = smallest.filter(|_| missing_bytes.len() > 1 || self.deferred.is_empty());
         for fetch in self.fetches.values_mut() {
-            fetch.waiting.retain(|key| Some(*key) == kept);
+            fetch.waiting.retain(|key| Some(*key) == continuing);
             fetch.full_disks = 0;
         }
-        let others: Vec<K> = lacking
+        let newly_deferred: Vec<K> = missing_bytes
             .into_keys()
-            .filter(|key| Some(*key) != kept)
+            .filter(|key| Some(*key) != continuing)
             .collect();
-        self.deferred.extend(&others);
-        self.admitted = kept.into_iter().collect();
-        others
+        self.deferred.extend(&newly_deferred);
+        self.admitted = continuing.into_iter().collect();
+        newly_deferred
     }
 
     /// Removes and returns the deferred results that may now resume. The caller fetches their

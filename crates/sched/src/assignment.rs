@@ -1,5 +1,5 @@
-//! Assigns tasks to a child. Sends the templates that were not yet sent on its link, and then the
-//! tasks, split into frames.
+//! Sends leased tasks to a child (worker or foreman): first any task templates that are new to its
+//! link, and then the tasks, split into frames.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use muster_proto::{Epoch, Lsn, MasterId, Peer, Resources, TaskId, TaskKey};
 
 use crate::{ChildId, ChildRegistry, send_after};
 
-/// Tasks of one master for one child.
+/// A batch of one master's tasks for one child.
 #[derive(Debug)]
 pub struct Assignment {
     /// The master that owns the tasks.
@@ -21,24 +21,26 @@ pub struct Assignment {
     pub epoch: Epoch,
     /// The attempts to send, in order.
     pub tasks: Vec<Assigned>,
-    /// The subset of `tasks` that needs scarce workers, if the child is a foreman.
+    /// The subset of `tasks` that only a scarce kind of worker can run. Set only if the child is a
+    /// foreman.
     pub scarce: BTreeSet<TaskId>,
     /// The resources that each person uses at other sites, if the child is a foreman.
     pub usage_elsewhere: Vec<(String, Resources)>,
 }
 
 impl ChildRegistry {
-    /// Returns the identity of `child` if it is about to hold its first task on this link and is not recorded as a lessee.
+    /// Returns `child`'s identity if it is about to get its first task on this link, and the
+    /// journal does not yet list it as a lessee (a child that may hold leases).
     ///
-    /// The caller records the lessee before sending the task, because a restarted parent waits for
-    /// the inventories of all lessees.
+    /// The caller must journal the lessee before sending the task, so that after a restart the
+    /// parent waits for that child to report which tasks it holds.
     pub fn unrecorded_lessee(
         &self,
         child: ChildId,
         is_recorded: impl Fn(&Peer) -> bool,
     ) -> Option<Peer> {
-        // A child that has received templates was already recorded when the first template was
-        // sent.
+        // Skip the lookup if the child has templates, because it was recorded before the first one
+        // was sent.
         if self.has_templates(child) {
             return None;
         }
@@ -46,7 +48,8 @@ impl ChildRegistry {
         (!is_recorded(peer)).then(|| peer.clone())
     }
 
-    /// Sends tasks to `child` once the record `after` is durable. `template_of` finds the template of a task.
+    /// Sends tasks to `child` once the journal record `after` is durable. `template_of` looks up a
+    /// task's template.
     pub fn assign<E, C>(
         &mut self,
         child: ChildId,
@@ -77,10 +80,10 @@ impl ChildRegistry {
             }
         }
         let mut send = |templates, tasks: Vec<Assigned>| {
-            let numbers = tasks.iter().map(|task| task.task);
+            let task_ids = tasks.iter().map(|task| task.task);
             let frame = Frame::from(Assign {
                 usage_elsewhere: usage_elsewhere.clone(),
-                scarce: numbers.filter(|task| scarce.contains(task)).collect(),
+                scarce: task_ids.filter(|task| scarce.contains(task)).collect(),
                 master,
                 epoch,
                 templates,

@@ -1,16 +1,17 @@
-//! Counts attempts and their losses, for the status of a master or foreman.
+//! Counts leased and lost task attempts, for a master's or foreman's status reply.
 
 use std::collections::BTreeMap;
 
 use muster_proto::outcome::{Loss, MOVED};
 use muster_proto::wire::JobEndCause;
 
-/// The attempts since the start of this process.
+/// Attempt counters since this process started.
 #[derive(Debug, Default)]
 pub struct AttemptCounts {
     leased: u64,
     losses: BTreeMap<Loss, u64>,
-    /// The losses whose causes only a parent learns, by name.
+    /// Losses whose cause has no `Loss` variant, such as the end of a batch job, keyed by display
+    /// name.
     others: BTreeMap<&'static str, u64>,
 }
 
@@ -49,7 +50,7 @@ impl AttemptCounts {
         }
     }
 
-    /// Returns the number of lost attempts by the name of their cause.
+    /// Returns the number of lost attempts for each cause name.
     pub fn losses(&self) -> Vec<(String, u64)> {
         let mut counts = Loss::count_by_name(&self.losses);
         counts.extend((self.others.iter()).map(|(name, count)| ((*name).to_owned(), *count)));

@@ -12,12 +12,12 @@
 //!                └─> 5
 //! ```
 //!
-//! So there are no cycles, and the last of a thousand workers is nine hops from the source. A
-//! worker that has left or cannot be reached is skipped: the workers that it would serve ask the
-//! next worker above. A newcomer takes the number of a worker above it that has left; otherwise all
-//! workers would eventually download from the source.
+//! The tree has no cycles, and the last of a thousand workers is nine hops from the source. If a
+//! worker has left or is unreachable, the workers below it use their next ancestor instead. A new
+//! worker takes the number of a departed ancestor, because otherwise the top of the tree would
+//! empty out and all workers would download from the source.
 //!
-//! The driver or the simulator performs the transfers.
+//! This module only chooses the peers. The IO driver or the simulator performs the transfers.
 
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
@@ -26,7 +26,8 @@ use muster_proto::limits::{CHILDREN_MAX, SITE_PEERS_MAX};
 use muster_proto::wire::bulk::SitePeer;
 use muster_proto::{Digest, Peer};
 
-/// The broadcast trees of one source, by file and site: workers of different sites do not serve each other.
+/// One source's broadcast trees, keyed by file and site. Workers at different sites do not serve
+/// each other.
 #[derive(Debug, Default)]
 pub struct BroadcastTrees {
     trees: BTreeMap<(Digest, String), Tree>,
@@ -58,26 +59,27 @@ impl BroadcastTrees {
         let tree = self.trees.entry((digest, worker.site.clone())).or_default();
         tree.last_used = self.clock;
         if tree.workers.len() >= CHILDREN_MAX {
-            // Most of these workers have left by now. A new tree only costs the source a few extra
-            // copies.
+            // Start a new tree, because most of these workers have left by now. This costs the
+            // source only a few extra copies.
             (tree.workers, tree.numbers) = Default::default();
         }
         let number = tree.add(&worker.name, address, &is_connected);
         let ancestors = std::iter::successors(parent_of(number), |number| parent_of(*number));
         let ancestors = ancestors.map(|number| &tree.workers[number]);
         let may_serve = |other: &&SitePeer| {
-            let is_open = other.address.port() != 0;
-            // A loopback address is not reachable from other hosts.
+            let is_serving = other.address.port() != 0;
+            // Never pair a loopback address with a non-loopback address, because they may be on
+            // different hosts.
             let is_reachable = other.address.ip().is_loopback() == address.ip().is_loopback();
-            is_open && is_reachable && is_connected(other)
+            is_serving && is_reachable && is_connected(other)
         };
-        let found = ancestors.filter(may_serve).take(SITE_PEERS_MAX).cloned();
-        let found = found.collect();
+        let peers = ancestors.filter(may_serve).take(SITE_PEERS_MAX).cloned();
+        let peers = peers.collect();
         self.drop_oldest();
-        found
+        peers
     }
 
-    /// Drops the least recently used tree beyond [`TREES_MAX`].
+    /// Drops the least recently used tree if there are more than [`TREES_MAX`].
     fn drop_oldest(&mut self) {
         if self.trees.len() > TREES_MAX {
             let oldest = self.trees.iter().min_by_key(|(_, tree)| tree.last_used);
@@ -107,9 +109,9 @@ impl Tree {
         self.numbers.insert(name.clone(), number);
         let worker = SitePeer { name, address };
         match self.workers.get_mut(number) {
-            Some(place) => {
-                let left = std::mem::replace(place, worker);
-                self.numbers.remove(&left.name);
+            Some(slot) => {
+                let departed = std::mem::replace(slot, worker);
+                self.numbers.remove(&departed.name);
             }
             None => self.workers.push(worker),
         }
@@ -151,8 +153,8 @@ mod tests {
         SocketAddr::from(([192, 0, 2, 1], port))
     }
 
-    fn names(found: &[SitePeer]) -> Vec<&str> {
-        found.iter().map(|sibling| &*sibling.name).collect()
+    fn names(peers: &[SitePeer]) -> Vec<&str> {
+        peers.iter().map(|sibling| &*sibling.name).collect()
     }
 
     #[test]
@@ -161,8 +163,8 @@ mod tests {
         let (mut served, mut hops) = (vec![0; 1_000], vec![0; 1_000]);
         let mut from_source = 0;
         for number in 0..1_000 {
-            let found = trees.join(CONTENTS, &worker(number), address(number), |_| true);
-            let Some(first) = found.first() else {
+            let peers = trees.join(CONTENTS, &worker(number), address(number), |_| true);
+            let Some(first) = peers.first() else {
                 from_source += 1;
                 continue;
             };
@@ -188,8 +190,8 @@ mod tests {
                 let other: usize = other.name[1..].parse().expect("a number");
                 other + HERE > number
             };
-            let found = trees.join(CONTENTS, &worker(number), address(number), is_connected);
-            from_source += usize::from(found.is_empty());
+            let peers = trees.join(CONTENTS, &worker(number), address(number), is_connected);
+            from_source += usize::from(peers.is_empty());
         }
         // Allow two copies for each complete turnover of the workers.
         assert!(from_source <= 2 * 5_000 / HERE, "{from_source} copies");
@@ -203,24 +205,24 @@ mod tests {
             let address = if number == 2 { closed } else { address(number) };
             trees.join(CONTENTS, &worker(number), address, |_| true);
         }
-        let mut ask = |number: usize, address, gone: usize| {
-            let is_connected = |other: &SitePeer| other.name != worker(gone).name;
-            let found = trees.join(CONTENTS, &worker(number), address, is_connected);
-            names(&found).join(" ")
+        let mut peers_for = |number: usize, address, departed_number: usize| {
+            let is_connected = |other: &SitePeer| other.name != worker(departed_number).name;
+            let peers = trees.join(CONTENTS, &worker(number), address, is_connected);
+            names(&peers).join(" ")
         };
-        assert_eq!(ask(13, address(13), 99), "w5 w1");
-        assert_eq!(ask(13, address(13), 5), "w1");
-        assert_eq!(ask(6, address(6), 99), "w0", "w2 serves none");
-        assert_eq!(ask(6, address(6), 0), "", "the source is left");
-        assert_eq!(ask(13, SocketAddr::from(([127, 0, 0, 1], 9)), 99), "");
+        assert_eq!(peers_for(13, address(13), 99), "w5 w1");
+        assert_eq!(peers_for(13, address(13), 5), "w1");
+        assert_eq!(peers_for(6, address(6), 99), "w0", "w2 serves none");
+        assert_eq!(peers_for(6, address(6), 0), "", "the source is left");
+        assert_eq!(peers_for(13, SocketAddr::from(([127, 0, 0, 1], 9)), 99), "");
     }
 
     #[test]
     fn a_worker_keeps_its_number_and_sites_have_their_own_trees() {
         let mut trees = BroadcastTrees::default();
         for number in [0, 1, 2, 0, 1, 2] {
-            let found = trees.join(CONTENTS, &worker(number), address(number), |_| true);
-            assert_eq!(found.is_empty(), number < 2, "w{number}");
+            let peers = trees.join(CONTENTS, &worker(number), address(number), |_| true);
+            assert_eq!(peers.is_empty(), number < 2, "w{number}");
         }
         let elsewhere = Peer {
             site: "cloud".to_owned(),

@@ -1,9 +1,11 @@
 //! The index of a content store: which files are stored, which are being fetched, and which tasks
 //! wait for them.
 //!
-//! Foremen and workers have one each. A file is fetched once, however many tasks need it. It is
-//! pinned while a task or an unacknowledged result needs it; beyond the byte limit the least
-//! recently used unpinned files are evicted. The driver moves the bytes.
+//! Each foreman and worker has one cache. A file is fetched once, however many tasks need it. It is
+//! **pinned** while a task or an unacknowledged result needs it, and **retained** while a master
+//! has asked for it to be kept. Any other stored file is **idle**, and idle files are evicted in
+//! LRU order when the cache exceeds its limit. A file is **streaming** if it is served to children
+//! while it is still arriving. This module only keeps the index, and the IO driver moves the data.
 
 mod limit;
 mod spare;
@@ -30,7 +32,7 @@ pub fn inputs<'a>(template: &'a Template, body: &'a TaskBody) -> BTreeMap<Digest
     files
 }
 
-/// The bytes of the input files of a task.
+/// Returns the total size of a task's distinct input files.
 pub fn input_bytes(template: &Template, body: &TaskBody) -> u64 {
     inputs(template, body)
         .values()
@@ -56,7 +58,7 @@ pub struct Cache {
     /// Files that tasks have requested, and that have not arrived.
     awaited: BTreeSet<Digest>,
     stored: StoredSize,
-    /// Bytes of pinned files, stored or not.
+    /// The total size of the pinned files, whether or not they are stored yet.
     bytes_needed: u64,
     limit: limit::CacheLimit,
     clock: u64,
@@ -71,7 +73,7 @@ struct StoredSize {
     /// The size with each file rounded up to whole disk blocks. The cache limit applies to this
     /// size.
     disk_bytes: u64,
-    /// The number of files that are too large for a segment.
+    /// The number of files above `SMALL_FILE_BYTES_MAX`, which the store keeps as separate files.
     large_files: usize,
 }
 
@@ -109,7 +111,7 @@ struct CachedFile {
 }
 
 impl CachedFile {
-    /// A stored file that nothing has needed yet.
+    /// Creates an entry for a stored, unpinned file.
     fn stored(bytes: u64) -> Self {
         Self {
             bytes,
@@ -279,8 +281,8 @@ impl Cache {
         matches!(state, Some(FileState::Fetching(fetch)) if fetch.link.is_some())
     }
 
-    /// Raises a file's urgency to that of a task that needs it; call it before the file is fetched. Returns whether the
-    /// file was requested already with less urgency.
+    /// Raises a file's transfer priority to at least `urgency`. Call this before starting the
+    /// fetch. Returns whether a fetch was already pending at a lower urgency.
     pub fn raise_urgency(&mut self, digest: Digest, urgency: Urgency) -> bool {
         let Some(entry) = self.files.get_mut(&digest) else {
             return false;
@@ -291,7 +293,6 @@ impl Cache {
         is_raised && matches!(entry.state, FileState::Fetching(_))
     }
 
-    /// The urgency of a file.
     pub fn urgency(&self, digest: Digest) -> Urgency {
         let entry = self.files.get(&digest);
         entry.and_then(|entry| entry.urgency).unwrap_or_default()
@@ -310,7 +311,7 @@ impl Cache {
         self.unpin(digest);
     }
 
-    /// Notes that a file has begun to arrive and is served from now on; returns the tasks that waited for it.
+    /// Marks a file as streaming. Returns the tasks that were waiting for it.
     pub fn start_streaming(&mut self, digest: Digest) -> Vec<TaskKey> {
         let state = self.files.get_mut(&digest).map(|entry| &mut entry.state);
         let Some(FileState::Fetching(fetch)) = state else {
@@ -325,7 +326,7 @@ impl Cache {
         tasks.into_iter().collect()
     }
 
-    /// Notes the end of a fetch from `link`.
+    /// Handles the end of a fetch from `link`.
     pub fn finish_fetch(
         &mut self,
         link: LinkId,
@@ -408,8 +409,8 @@ impl Cache {
     }
 
     /// Makes `link` the source of each file that has no source and is awaited by a task for which
-    /// `is_own` is true. Returns the files that the caller must fetch.
-    pub fn reconnect(&mut self, link: LinkId, is_own: impl Fn(TaskKey) -> bool) -> Vec<FileRef> {
+    /// `uses_link` is true. Returns the files that the caller must fetch.
+    pub fn reconnect(&mut self, link: LinkId, uses_link: impl Fn(TaskKey) -> bool) -> Vec<FileRef> {
         let mut to_fetch = Vec::new();
         for (digest, entry) in &mut self.files {
             if let FileState::Fetching(PendingFetch {
@@ -417,7 +418,7 @@ impl Cache {
                 waiting,
                 ..
             }) = &mut entry.state
-                && waiting.iter().any(|task| is_own(*task))
+                && waiting.iter().any(|task| uses_link(*task))
             {
                 *source = Some(link);
                 entry.fetches += 1;
@@ -478,8 +479,9 @@ impl Cache {
         })
     }
 
-    /// Notes that a stored file turned out to be missing or damaged. If it is needed and there is a link, returns its
-    /// length, and the caller fetches it from there; tasks that request it from now on wait for it.
+    /// Records that a stored file turned out to be missing or damaged. If the file is pinned and
+    /// `link` is set, returns its size, and the caller must fetch it again over `link`. Tasks that
+    /// request the file from now on wait for it.
     pub fn mark_missing(&mut self, digest: Digest, link: Option<LinkId>) -> Option<u64> {
         let entry = self.files.get_mut(&digest)?;
         if !matches!(entry.state, FileState::Stored) {
@@ -537,7 +539,7 @@ impl Cache {
         while self.stored.disk_bytes > bytes_max
             || self.idle.len() > CACHE_FILES_MAX
             || self.idle.len().min(self.stored.large_files) > CACHE_LARGE_FILES_MAX
-            || self.idle.first().is_some_and(|(used, _)| *used == OBSOLETE)
+            || self.idle.first().is_some_and(|(last_used, _)| *last_used == OBSOLETE)
         {
             let Some((_, digest)) = self.idle.pop_first() else {
                 break;
@@ -552,7 +554,8 @@ impl Cache {
         evicted
     }
 
-    /// Evicts every idle file, because the disk is full; returns them, for the store to delete.
+    /// Evicts every idle file, for use when the disk is full. Returns the files that the store must
+    /// delete.
     pub fn evict_all(&mut self) -> Vec<Digest> {
         self.evict_beyond(0)
     }
@@ -588,7 +591,7 @@ impl Cache {
         self.limit.space
     }
 
-    /// Bytes of the stored files, in whole disk blocks.
+    /// Returns the total size of the stored files, rounded up to whole disk blocks.
     pub fn bytes_stored(&self) -> u64 {
         self.stored.disk_bytes
     }
@@ -598,12 +601,11 @@ impl Cache {
         self.idle.is_empty() && self.stored.disk_bytes > self.limit.room()
     }
 
-    /// Bytes of the pinned files, stored or not.
+    /// Returns the total size of the pinned files, whether or not they are stored yet.
     pub fn bytes_needed(&self) -> u64 {
         self.bytes_needed
     }
 
-    /// Whether a file is pinned.
     pub fn is_pinned(&self, digest: Digest) -> bool {
         self.files.get(&digest).is_some_and(|entry| entry.pins > 0)
     }
@@ -613,7 +615,6 @@ impl Cache {
         self.files.get(&digest).map(|entry| entry.bytes)
     }
 
-    /// Whether a file is stored.
     pub fn is_stored(&self, digest: Digest) -> bool {
         matches!(
             self.files.get(&digest),
@@ -629,7 +630,7 @@ impl Cache {
         self.files.values().filter(|entry| entry.pins > 0).count()
     }
 
-    /// The contents and counters of the cache. Costs O(files).
+    /// Returns the cache's statistics. Costs O(files).
     pub fn status(&self) -> CacheStatus {
         let is_stored = |entry: &&CachedFile| matches!(entry.state, FileState::Stored);
         CacheStatus {
@@ -645,13 +646,13 @@ impl Cache {
     fn busiest(&self) -> Vec<FileStatistics> {
         let mut busiest = BTreeMap::new();
         for (digest, entry) in self.files.iter().filter(|(_, entry)| entry.wanted > 0) {
-            let used = FileStatistics {
+            let statistics = FileStatistics {
                 digest: *digest,
                 bytes: entry.bytes,
                 wanted: entry.wanted,
                 fetches: entry.fetches,
             };
-            busiest.insert((used.wanted_bytes(), *digest), used);
+            busiest.insert((statistics.wanted_bytes(), *digest), statistics);
             if busiest.len() > BUSIEST_MAX {
                 busiest.pop_first();
             }
@@ -703,9 +704,9 @@ impl Cache {
         for (digest, entry) in &self.files {
             let is_idle = self.idle.contains(&(entry.last_used, *digest));
             let is_needed = entry.pins > 0 || self.retentions.contains_key(digest);
-            let should = !is_needed && matches!(entry.state, FileState::Stored);
+            let should_be_idle = !is_needed && matches!(entry.state, FileState::Stored);
             assert_eq!(
-                is_idle, should,
+                is_idle, should_be_idle,
                 "{digest:?} is idle exactly when it is stored and nothing needs it"
             );
         }

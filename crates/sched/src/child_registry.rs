@@ -1,4 +1,4 @@
-//! The children of a master or foreman: their links, and how complete their inventories are.
+//! Tracks the children (workers and foremen) of a master or foreman, and their links.
 //!
 //! A child keeps its [`ChildId`] while its links come and go:
 //!
@@ -11,9 +11,12 @@
 //! ```
 //!
 //! A disconnected child keeps its leases for a grace period. When the child reconnects, it sends an
-//! inventory, and any lease that the inventory does not list is lost. No task is placed on the
-//! child until the inventory arrives. The [`Scheduler`] tracks the leases, and this registry tracks
-//! the links.
+//! inventory of the tasks that it holds, and any lease that is not listed is lost. No task is
+//! placed on the child until the inventory arrives. The [`Scheduler`] tracks the leases, and this
+//! registry tracks the links.
+//!
+//! A child's offer describes its workers. A task is leased ahead if the child receives it before
+//! its predecessors have finished.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -44,7 +47,7 @@ pub struct ChildRegistry {
 #[derive(Debug)]
 struct KnownChild {
     peer: Peer,
-    /// The name of the child's site. All outcomes from this child share the allocation.
+    /// The child's site. An `Arc`, so that all outcomes from this child share one string.
     site: Arc<str>,
     link: LinkState,
     /// The child's highest CPU level, or 0 if unknown.
@@ -55,8 +58,8 @@ struct KnownChild {
     sites: Vec<String>,
     protection: ProtectionCounts,
     is_stalled: bool,
-    /// Tasks that the child holds without a slot: leases ahead, and results that are not stored
-    /// yet.
+    /// Tasks that the child holds without occupying a slot: tasks leased ahead, and results that
+    /// are still being fetched.
     without_slot: BTreeSet<TaskKey>,
 }
 
@@ -83,7 +86,7 @@ enum LinkState {
 struct InventoryProgress {
     /// The tasks that the child has listed, reported or been given on this link.
     listed: BTreeSet<TaskKey>,
-    /// Whether a first inventory is complete; a restarted foreman may send another.
+    /// Whether a first inventory has arrived. A restarted foreman may send another later.
     has_come: bool,
 }
 
@@ -116,16 +119,16 @@ impl ChildRegistry {
             }
         };
         sched.pause(child);
-        let known = self.children.remove(&child);
+        let entry = self.children.remove(&child);
         if let Some(KnownChild {
             link: LinkState::Disconnected { until, .. },
             ..
-        }) = &known
+        }) = &entry
         {
             self.disconnected.remove(&(*until, child));
         }
         self.inventories.insert(child, InventoryProgress::default());
-        // The child may have restarted, so a new link carries each template again.
+        // Start with no known templates, because the child may have restarted and lost them.
         let state = LinkState::Connected {
             link,
             templates: BTreeSet::new(),
@@ -142,21 +145,21 @@ impl ChildRegistry {
                 sites: Vec::new(),
                 protection: Vec::new(),
                 is_stalled: false,
-                // Like leases, these tasks outlast the link. The inventory shows whether the child
-                // still holds them.
-                without_slot: known.map(|known| known.without_slot).unwrap_or_default(),
+                // Keep these tasks across the reconnect, like leases. The inventory shows whether
+                // the child still holds them.
+                without_slot: entry.map(|entry| entry.without_slot).unwrap_or_default(),
             },
         );
         self.by_link.insert(link, child);
         child
     }
 
-    /// Sets the grace times of sites.
+    /// Sets how long to wait for each disconnected site.
     pub fn set_site_grace(&mut self, grace: SiteGrace) {
         self.site_grace = grace;
     }
 
-    /// Returns the shortest grace time of a site's tasks.
+    /// Returns the minimum grace period for tasks at `site`.
     pub fn site_grace(&self, site: &str) -> Span {
         self.site_grace.of(site, Span::ZERO)
     }
@@ -172,12 +175,12 @@ impl ChildRegistry {
     ) -> Option<ChildId> {
         let child = self.by_link.remove(&link)?;
         self.inventories.remove(&child);
-        let known = self.children.get_mut(&child)?;
+        let entry = self.children.get_mut(&child)?;
         let (mut until, mut long) = (now + WORKER_GRACE, BTreeMap::new());
-        // A site goes on working without its link. The more run time a task would lose, the longer
-        // it is worth waiting for; see `SiteGrace`.
-        if known.peer.role == Role::Foreman {
-            let end = |at_stake| now + self.site_grace.of(&known.peer.site, at_stake);
+        // A site keeps working without its link, so give each running task a grace period that
+        // grows with the run time it would lose. See `SiteGrace`.
+        if entry.peer.role == Role::Foreman {
+            let end = |at_stake| now + self.site_grace.of(&entry.peer.site, at_stake);
             until = end(Span::ZERO);
             let running = sched.running_at(child).into_iter();
             long.extend(
@@ -188,10 +191,10 @@ impl ChildRegistry {
         }
         // The grace period only protects tasks, so a child without tasks is removed at the next
         // tick.
-        if sched.lease_count(child) == 0 && known.without_slot.is_empty() {
+        if sched.lease_count(child) == 0 && entry.without_slot.is_empty() {
             until = now;
         }
-        known.link = LinkState::Disconnected { until, long };
+        entry.link = LinkState::Disconnected { until, long };
         self.disconnected.insert((until, child));
         sched.pause(child);
         sched.end_speculative_runs_at(child);
@@ -207,11 +210,12 @@ impl ChildRegistry {
     /// Passes a child's offer to the scheduler.
     pub fn set_offer(&mut self, link: LinkId, offer: &Offer, sched: &mut Scheduler) {
         if let Some(child) = self.by_link.get(&link) {
-            let Some(peer) = self.children.get(child).map(|known| &known.peer) else {
+            let Some(peer) = self.children.get(child).map(|entry| &entry.peer) else {
                 return;
             };
             sched.add_child(*child, ChildKind::of(peer.role), &peer.site, &offer.host);
-            // An offer comes before the inventory, and must not open the child for new tasks.
+            // The offer arrives before the inventory, so keep the child paused until then. Also
+            // pause it while its disk is stalled.
             if self.awaits_inventory(*child) || offer.is_stalled {
                 sched.pause(*child);
             } else {
@@ -222,14 +226,14 @@ impl ChildRegistry {
             sched.set_sites_below(*child, &offer.sites);
             sched.set_counted_workers(*child, &offer.counted);
             sched.set_offer(*child, &offer.shapes);
-            if let Some(known) = self.children.get_mut(child) {
-                known.processor_level = offer.processor_level;
-                known.featured.clone_from(&offer.featured);
-                known.is_stalled = offer.is_stalled;
-                known.sites.clone_from(&offer.sites);
-                let is_earlier_worker = known.peer.role == Role::Worker
+            if let Some(entry) = self.children.get_mut(child) {
+                entry.processor_level = offer.processor_level;
+                entry.featured.clone_from(&offer.featured);
+                entry.is_stalled = offer.is_stalled;
+                entry.sites.clone_from(&offer.sites);
+                let is_legacy_worker = entry.peer.role == Role::Worker
                     && !offer.capabilities.contains(Capabilities::LEASES_AHEAD);
-                known.protection = if is_earlier_worker {
+                entry.protection = if is_legacy_worker {
                     vec![(Protection::None, 1)]
                 } else {
                     offer.protection.clone()
@@ -238,13 +242,13 @@ impl ChildRegistry {
         }
     }
 
-    /// Returns the workers with features that the children have offered last.
+    /// Returns the workers with features from each child's latest offer.
     pub fn featured_workers(&self) -> impl Iterator<Item = (ChildId, &FeaturedWorker)> {
         let children = self.children.iter();
         children.flat_map(|(id, child)| child.featured.iter().map(move |worker| (id, worker)))
     }
 
-    /// Returns how the workers of connected children protect keys.
+    /// Returns how many connected workers use each mechanism to protect keys from tasks.
     pub fn protection(&self) -> ProtectionCounts {
         Protection::sum(self.linked().flat_map(|(_, child)| &child.protection))
     }
@@ -256,17 +260,17 @@ impl ChildRegistry {
             self.linked()
                 .filter(|(_, child)| child.peer.role == Role::Foreman)
         };
-        let below =
+        let nested_sites =
             foremen().flat_map(|(link, child)| child.sites.iter().map(move |site| (site, link)));
         foremen()
             .map(|(link, child)| (&child.peer.site, link))
-            .chain(below)
+            .chain(nested_sites)
     }
 
     /// Returns the link that leads to a foreman of `site`.
     pub fn link_to_site(&self, site: &str) -> Option<LinkId> {
         self.sites()
-            .find(|(known, _)| *known == site)
+            .find(|(name, _)| *name == site)
             .map(|(_, link)| link)
     }
 
@@ -285,10 +289,10 @@ impl ChildRegistry {
         levels.max().unwrap_or(0)
     }
 
-    /// Notes the time after which a worker exits on its own.
-    pub fn set_time_left(&mut self, now: Time, link: LinkId, left: Span, sched: &mut Scheduler) {
+    /// Records how long a worker has left before it exits, for example because its batch job ends.
+    pub fn set_time_left(&mut self, now: Time, link: LinkId, time_left: Span, sched: &mut Scheduler) {
         if let Some(child) = self.by_link.get(&link) {
-            sched.set_end(*child, now, left);
+            sched.set_end(*child, now, time_left);
         }
     }
 
@@ -309,16 +313,16 @@ impl ChildRegistry {
         settled: bool,
         sched: &mut Scheduler,
     ) -> Vec<TaskKey> {
-        let known = self.children.get_mut(&child);
-        let Some(known) = known.filter(|known| matches!(known.link, LinkState::Connected { .. }))
+        let entry = self.children.get_mut(&child);
+        let Some(entry) = entry.filter(|entry| matches!(entry.link, LinkState::Connected { .. }))
         else {
             return Vec::new();
         };
-        if !known.is_stalled {
+        if !entry.is_stalled {
             sched.resume(child);
         }
-        // A restarted foreman still waits for its own workers, which may hold more. It gets new
-        // work, but nothing counts as lost before its settled inventory.
+        // A restarted foreman is still waiting for its own workers, which may hold more tasks. Give
+        // it new work, but treat no lease as lost until its inventory is settled.
         if !settled {
             if let Some(inventory) = self.inventories.get_mut(&child) {
                 inventory.has_come = true;
@@ -330,29 +334,31 @@ impl ChildRegistry {
         };
         let held = sched
             .leases_of(child)
-            .chain(known.without_slot.iter().copied());
+            .chain(entry.without_slot.iter().copied());
         let missing: Vec<TaskKey> = held.filter(|key| !listed.contains(key)).collect();
         for key in &missing {
-            known.without_slot.remove(key);
+            entry.without_slot.remove(key);
         }
         missing
     }
 
-    /// Notes that `child` holds a task without a slot: a lease ahead, or a result that is being fetched.
+    /// Records that `child` holds a task that occupies no slot: a task leased ahead, or a result
+    /// that is being fetched.
     pub fn hold_without_slot(&mut self, child: ChildId, key: TaskKey) {
-        if let Some(known) = self.children.get_mut(&child) {
-            known.without_slot.insert(key);
+        if let Some(entry) = self.children.get_mut(&child) {
+            entry.without_slot.insert(key);
         }
     }
 
     /// Undoes [`ChildRegistry::hold_without_slot`].
     pub fn release_without_slot(&mut self, child: ChildId, key: TaskKey) {
-        if let Some(known) = self.children.get_mut(&child) {
-            known.without_slot.remove(&key);
+        if let Some(entry) = self.children.get_mut(&child) {
+            entry.without_slot.remove(&key);
         }
     }
 
-    /// Removes the children whose grace period is over, here and in the scheduler; returns them.
+    /// Expires the tasks whose grace period is over, and removes children with no time left from
+    /// the registry and the scheduler.
     pub fn expire(&mut self, now: Time, sched: &mut Scheduler) -> Vec<ExpiredChild> {
         let mut expired = Vec::new();
         while let Some((until, child)) = self
@@ -362,17 +368,17 @@ impl ChildRegistry {
             .filter(|(until, _)| *until <= now)
         {
             self.disconnected.remove(&(until, child));
-            if let Some(partly) = self.expire_short(now, child, sched) {
-                expired.push(partly);
+            if let Some(partial) = self.expire_short(now, child, sched) {
+                expired.push(partial);
                 continue;
             }
             let mut held = sched.remove_child(child);
-            if let Some(known) = self.children.remove(&child) {
-                self.by_peer.remove(&known.peer);
-                held.extend(known.without_slot);
+            if let Some(entry) = self.children.remove(&child) {
+                self.by_peer.remove(&entry.peer);
+                held.extend(entry.without_slot);
                 expired.push(ExpiredChild {
                     child,
-                    peer: known.peer,
+                    peer: entry.peer,
                     held,
                     is_removed: true,
                 });
@@ -381,16 +387,16 @@ impl ChildRegistry {
         expired
     }
 
-    /// Expires only the tasks whose grace period has ended. Returns `None` if no task of the child
-    /// has time left. The caller ends the expired leases.
+    /// Expires only the tasks whose grace period has ended. Returns `None` if that is all of them.
+    /// The caller ends the expired leases.
     fn expire_short(
         &mut self,
         now: Time,
         child: ChildId,
         sched: &Scheduler,
     ) -> Option<ExpiredChild> {
-        let known = self.children.get_mut(&child)?;
-        let LinkState::Disconnected { until, long } = &mut known.link else {
+        let entry = self.children.get_mut(&child)?;
+        let LinkState::Disconnected { until, long } = &mut entry.link else {
             return None;
         };
         long.retain(|key, end| *end > now && sched.child_of(*key) == Some(child));
@@ -401,23 +407,23 @@ impl ChildRegistry {
             .leases_of(child)
             .filter(|key| !long.contains_key(key))
             .collect();
-        held.extend(std::mem::take(&mut known.without_slot));
+        held.extend(std::mem::take(&mut entry.without_slot));
         Some(ExpiredChild {
             child,
-            peer: known.peer.clone(),
+            peer: entry.peer.clone(),
             held,
             is_removed: false,
         })
     }
 
     /// Gives all disconnected children more time to reconnect.
-    pub fn extend_graces(&mut self, more: Span) {
+    pub fn extend_graces(&mut self, extension: Span) {
         for (_, child) in std::mem::take(&mut self.disconnected) {
             if let Some(LinkState::Disconnected { until, long }) =
-                self.children.get_mut(&child).map(|known| &mut known.link)
+                self.children.get_mut(&child).map(|entry| &mut entry.link)
             {
-                *until = *until + more;
-                long.values_mut().for_each(|end| *end = *end + more);
+                *until = *until + extension;
+                long.values_mut().for_each(|end| *end = *end + extension);
                 self.disconnected.insert((*until, child));
             }
         }
@@ -457,21 +463,21 @@ impl ChildRegistry {
 
     /// The identity of a child.
     pub fn peer_of(&self, child: ChildId) -> Option<&Peer> {
-        self.children.get(&child).map(|known| &known.peer)
+        self.children.get(&child).map(|entry| &entry.peer)
     }
 
     /// The site of a child; empty if the child is not known.
     pub fn site_of(&self, child: ChildId) -> Arc<str> {
         self.children
             .get(&child)
-            .map_or_else(Arc::default, |known| Arc::clone(&known.site))
+            .map_or_else(Arc::default, |entry| Arc::clone(&entry.site))
     }
 
     /// Records that a task with this template is assigned to `child`. Returns `true` if the
     /// template has not been sent over the current link, so the caller must send it first.
     pub fn add_template(&mut self, child: ChildId, master: MasterId, template: TemplateId) -> bool {
         let template = (master, template);
-        match self.children.get_mut(&child).map(|known| &mut known.link) {
+        match self.children.get_mut(&child).map(|entry| &mut entry.link) {
             Some(LinkState::Connected {
                 templates, latest, ..
             }) => latest.replace(template) != Some(template) && templates.insert(template),
@@ -481,19 +487,19 @@ impl ChildRegistry {
 
     /// Whether `child` holds any template that was sent over its current link.
     pub fn has_templates(&self, child: ChildId) -> bool {
-        match self.children.get(&child).map(|known| &known.link) {
+        match self.children.get(&child).map(|entry| &entry.link) {
             Some(LinkState::Connected { templates, .. }) => !templates.is_empty(),
             Some(LinkState::Disconnected { .. }) | None => false,
         }
     }
 
-    /// Removes a template that no more tasks refer to; returns the links that have carried it.
+    /// Forgets a template that is no longer in use. Returns the links that it was sent over.
     pub fn retire_template(&mut self, master: MasterId, template: TemplateId) -> Vec<LinkId> {
         let template = (master, template);
         let links = self
             .children
             .values_mut()
-            .filter_map(|known| match &mut known.link {
+            .filter_map(|entry| match &mut entry.link {
                 LinkState::Connected {
                     link,
                     templates,
@@ -511,8 +517,8 @@ impl ChildRegistry {
     pub fn connected(&self) -> impl Iterator<Item = (ChildId, LinkId, &Peer)> {
         self.children
             .iter()
-            .filter_map(|(child, known)| match known.link {
-                LinkState::Connected { link, .. } => Some((child, link, &known.peer)),
+            .filter_map(|(child, entry)| match entry.link {
+                LinkState::Connected { link, .. } => Some((child, link, &entry.peer)),
                 LinkState::Disconnected { .. } => None,
             })
     }

@@ -1,18 +1,19 @@
-//! Delays a report until shortly after the first change, so that further changes share it.
+//! Debounces the activity reports that a child sends to its parent, so that one report covers a
+//! burst of changes.
 
 use muster_proto::Time;
 use muster_proto::limits::ACTIVITY_DELAY;
 use muster_proto::machine::Deadline;
 
-/// A timer that the first change starts. The delay also hides the gap between two attempts in a
-/// slot.
+/// A timer that starts at the first change. The delay also hides the brief moment in which a slot
+/// is empty between two tasks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Debounce {
     due: Option<Time>,
 }
 
 impl Debounce {
-    /// Notes that something may have changed.
+    /// Starts the timer, unless it is already running.
     pub fn note_change(&mut self, now: Time) {
         self.due.get_or_insert(now + ACTIVITY_DELAY);
     }

@@ -1,5 +1,5 @@
-//! Requests that are sent to many children at once, and answered when their replies have come or a
-//! timeout has passed.
+//! Scatter-gather requests: a request is sent to many children at once, and is answered when all
+//! have replied or a timeout has passed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,9 +11,9 @@ use muster_proto::{LinkId, Time};
 #[derive(Debug)]
 pub(crate) struct FanOut<T> {
     open: Vec<OpenRequest<T>>,
-    /// The numbers of the requests that each child has not answered, oldest first. Replies carry no
-    /// number, so they are matched by order. A reply to a closed request consumes its entry and is
-    /// ignored.
+    /// The ids of the requests that each child has not answered, oldest first. Replies carry no id,
+    /// so they are matched by order. A reply to a request that has timed out consumes its entry and
+    /// is ignored.
     unanswered: BTreeMap<LinkId, VecDeque<u64>>,
     last_number: u64,
 }
@@ -51,38 +51,38 @@ impl<T> Default for FanOut<T> {
 impl<T> FanOut<T> {
     /// Opens a request whose answer starts with `rows`. The caller sends the request to the
     /// returned links, which are all `children` unless too many requests are open. The timeout
-    /// starts at `from`.
+    /// starts at `start`.
     pub fn open(
         &mut self,
-        from: Time,
+        start: Time,
         requester: LinkId,
         rows: Vec<T>,
         children: BTreeSet<LinkId>,
     ) -> Vec<LinkId> {
-        let all = children.len();
+        let child_count = children.len();
         let is_busy = |link: &LinkId| {
             let unanswered = self.unanswered.get(link);
             unanswered.is_some_and(|unanswered| unanswered.len() >= FAN_OUT_REQUESTS_MAX)
         };
-        let mut asked = children;
-        asked.retain(|link| self.open.len() < FAN_OUT_REQUESTS_MAX && !is_busy(link));
+        let mut recipients = children;
+        recipients.retain(|link| self.open.len() < FAN_OUT_REQUESTS_MAX && !is_busy(link));
         self.last_number += 1;
-        for link in &asked {
+        for link in &recipients {
             self.unanswered
                 .entry(*link)
                 .or_default()
                 .push_back(self.last_number);
         }
-        let links = asked.iter().copied().collect();
+        let links = recipients.iter().copied().collect();
         self.open.push(OpenRequest {
             number: self.last_number,
             replies: Replies {
                 requester,
                 rows,
-                skipped: all - asked.len(),
-                missing: asked,
+                skipped: child_count - recipients.len(),
+                missing: recipients,
             },
-            until: from + FAN_OUT_TIMEOUT,
+            until: start + FAN_OUT_TIMEOUT,
         });
         links
     }
@@ -94,12 +94,12 @@ impl<T> FanOut<T> {
         let request = number.and_then(|number| self.open_mut(number));
         if let Some(OpenRequest { replies, .. }) = request {
             replies.missing.remove(&child);
-            let room = FAN_OUT_ROWS_MAX.saturating_sub(replies.rows.len());
-            replies.rows.extend(rows.into_iter().take(room));
+            let remaining = FAN_OUT_ROWS_MAX.saturating_sub(replies.rows.len());
+            replies.rows.extend(rows.into_iter().take(remaining));
         }
     }
 
-    /// Drops the requests of a lost link, and stops waiting for its replies.
+    /// Drops the requests that came from a lost link, and stops waiting for replies from it.
     pub fn disconnect(&mut self, link: LinkId) {
         self.open
             .retain(|request| request.replies.requester != link);
@@ -116,10 +116,10 @@ impl<T> FanOut<T> {
         finished.map(|request| request.replies).collect()
     }
 
-    /// Returns the time at which [`FanOut::take_finished`] returns something.
+    /// Returns when [`FanOut::take_finished`] should next be called.
     pub fn deadline(&self) -> Option<Deadline> {
-        let dues = self.open.iter().map(OpenRequest::due);
-        dues.min().map(|at| Deadline {
+        let due_times = self.open.iter().map(OpenRequest::due);
+        due_times.min().map(|at| Deadline {
             at,
             why: "a request to the foremen below is to be answered",
         })
@@ -160,8 +160,8 @@ mod tests {
     #[test]
     fn a_request_waits_for_all_children_until_its_timeout() {
         let mut fan_out = FanOut::default();
-        let asked = fan_out.open(Time(0), REQUESTER, vec![0], links([2, 3]));
-        assert_eq!(asked, [2, 3].map(LinkId));
+        let recipients = fan_out.open(Time(0), REQUESTER, vec![0], links([2, 3]));
+        assert_eq!(recipients, [2, 3].map(LinkId));
         fan_out.add_reply(LinkId(2), [20]);
         assert_eq!(fan_out.take_finished(Time(0)), []);
         let until = fan_out.deadline().expect("it waits").at;

@@ -1,23 +1,24 @@
-//! Requests that are forwarded to one child; its reply goes back to the requester.
+//! Tracks requests that were forwarded to a single child, so that each reply can be routed back to
+//! its requester.
 
 use std::collections::BTreeMap;
 
 use muster_proto::LinkId;
 use muster_proto::limits::FORWARDED_REQUESTS_MAX;
 
-/// The receiver of a reply: the requester's link, and the number that it gave its request.
+/// Where to send a reply: the requester's link, and the requester's own id for the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Requester {
     pub link: LinkId,
     pub request: u64,
 }
 
-/// The forwarded requests without a reply.
+/// The forwarded requests that have not been answered yet.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardedRequests {
     /// The open requests, keyed by their number on the child's link.
     open: BTreeMap<u64, ForwardedRequest>,
-    /// Requesters whose reply will not come.
+    /// Requesters that will get no reply, because the child disconnected.
     failed: Vec<Requester>,
     last_number: u64,
 }
@@ -29,7 +30,8 @@ struct ForwardedRequest {
 }
 
 impl ForwardedRequests {
-    /// Notes that a request is forwarded over the link `child`. Returns its number there, or `None` if too many are open.
+    /// Registers a request that is forwarded over the link `child`. Returns the request number to
+    /// use on that link, or `None` if too many requests are open.
     pub fn add(&mut self, requester: Requester, child: LinkId) -> Option<u64> {
         if self.open.len() >= FORWARDED_REQUESTS_MAX {
             return None;
@@ -40,7 +42,8 @@ impl ForwardedRequests {
         Some(self.last_number)
     }
 
-    /// Takes the requester of a reply that came over the link `child`; none if that child was not asked.
+    /// Completes a request and returns its requester. Returns `None` if `number` is not an open
+    /// request to `child`.
     pub fn complete(&mut self, child: LinkId, number: u64) -> Option<Requester> {
         let request = self.open.get(&number)?;
         if request.child != child {
@@ -61,7 +64,7 @@ impl ForwardedRequests {
         });
     }
 
-    /// Takes the requesters whose reply will not come.
+    /// Removes and returns the requesters whose child disconnected before replying.
     pub fn take_failed(&mut self) -> Vec<Requester> {
         std::mem::take(&mut self.failed)
     }

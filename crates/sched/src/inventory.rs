@@ -1,9 +1,10 @@
-//! Inventories: what a child sends after each reconnect, and what a restarted parent waits for.
+//! Inventories. After each reconnect, a child (worker or foreman) sends its parent an inventory
+//! that lists the task attempts it holds.
 //!
-//! Frames may be lost with a link, and no journal records single leases. So on each new link a
-//! child sends its unacknowledged results ([`send_results`]), and then the attempts that it holds
-//! ([`send_inventory`]). The order matters: the parent considers a lease lost if the inventory
-//! lacks it, and an attempt that has ended is not listed.
+//! Frames may be lost with a link, and individual leases are not journaled. On each new link, a
+//! child therefore sends its unacknowledged results ([`send_results`]), and then its inventory
+//! ([`send_inventory`]). The results must come first, because the inventory omits finished attempts
+//! and the parent treats any unlisted lease as lost.
 //!
 //! A restarted parent knows from its journal only which children had leases. It waits for their
 //! inventories with [`AwaitedInventories`], so that it does not restart tasks that are still
@@ -21,7 +22,7 @@ use muster_proto::{AttemptId, LinkId, MasterId, Peer, Time};
 
 use crate::ChildRegistry;
 
-/// Sends a parent the results that it has not acknowledged, by master, cut into frames.
+/// Resends the results that a parent has not acknowledged, grouped by master and split into frames.
 pub fn send_results<'a, E, C>(
     link: LinkId,
     results: impl IntoIterator<Item = (&'a AttemptId, &'a Arc<RunResult>)>,
@@ -50,7 +51,8 @@ pub fn send_results<'a, E, C>(
 /// Sends a parent the attempts that are held for it, split into frames. The last frame is marked as
 /// final.
 ///
-/// `settled` is false while the sender may still find more, because its own children have not sent their inventories.
+/// `settled` is false while the list may be incomplete, because the sender's own children have not
+/// sent their inventories.
 pub fn send_inventory<E, C>(
     link: LinkId,
     held: impl IntoIterator<Item = HeldAttempt>,
@@ -58,11 +60,12 @@ pub fn send_inventory<E, C>(
     gate: Gate,
     out: &mut Vec<Output<E, C>>,
 ) {
-    let mut parts = cut(held, |_| 0);
-    // An empty inventory is sent too: the parent places nothing here before it has one.
-    let last = parts.pop().unwrap_or_default();
-    let parts = parts.into_iter().map(|held| (held, false));
-    for (held, last) in parts.chain([(last, true)]) {
+    let mut batches = cut(held, |_| 0);
+    // Send a frame even if the inventory is empty, because the parent assigns no tasks until it has
+    // one.
+    let last = batches.pop().unwrap_or_default();
+    let batches = batches.into_iter().map(|held| (held, false));
+    for (held, last) in batches.chain([(last, true)]) {
         let frame = Frame::from(Inventory {
             held,
             last,
@@ -73,7 +76,7 @@ pub fn send_inventory<E, C>(
     }
 }
 
-/// The children whose inventories a restarted parent waits for, because they may still run tasks, and its timeout.
+/// The children that a restarted parent is waiting for, because they may still be running tasks.
 #[derive(Debug)]
 pub struct AwaitedInventories {
     peers: BTreeSet<Peer>,
@@ -90,8 +93,8 @@ impl AwaitedInventories {
     }
 
     /// Extends the timeout.
-    pub fn extend(&mut self, more: muster_proto::Span) {
-        self.until = self.until + more;
+    pub fn extend(&mut self, extension: muster_proto::Span) {
+        self.until = self.until + extension;
     }
 
     /// Notes that a child's inventory is complete.
@@ -118,9 +121,9 @@ impl AwaitedInventories {
         self.peers.is_empty() || now >= self.until
     }
 
-    /// Returns the time at which the wait is over, for the reason `why`.
+    /// Returns when the wait ends. `why` labels the deadline in logs.
     pub fn deadline(&self, why: &'static str) -> Deadline {
-        // A deadline in the past asks for a tick at once.
+        // If no child is left, return a deadline in the past to get an immediate tick.
         let at = if self.peers.is_empty() {
             Time(0)
         } else {

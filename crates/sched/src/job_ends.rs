@@ -1,7 +1,9 @@
-//! Determines why a worker's batch job ended, so that the masters of its tasks can be told (S2).
+//! Determines why a worker's batch job ended, and reports that to the masters of its tasks. A
+//! master needs the reason to recognise a task that no job can finish (guarantee S2).
 //!
 //! If a worker reaches the time limit that it announced, the reason is already known. Otherwise the
-//! worker's pool asks the batch system, and reports the reason seconds or minutes later.
+//! pool that submitted the job asks the batch system, and reports the reason seconds or minutes
+//! later.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,7 +30,7 @@ pub struct JobEnds {
 /// The way in which a worker leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Departure {
-    /// The worker withdrew its offer.
+    /// The worker announced its shutdown by offering no more resources.
     Announced,
     /// The link to the worker was lost.
     LinkLost,
@@ -45,17 +47,18 @@ struct LeftWorker {
 }
 
 impl JobEnds {
-    /// Notes a child's offer of at least one shape.
+    /// Starts tracking a worker when it offers resources. Ignores foremen and empty offers.
     pub fn note_offer(&mut self, now: Time, link: LinkId, offer: &Offer, children: &ChildRegistry) {
         let (Some((child, name)), Some((shape, _))) =
             (worker_at(link, children), offer.shapes.first())
         else {
             return;
         };
-        // If a departed worker reconnects, it had only lost its link.
-        let back = self.unexplained.iter().position(|left| left.name == name);
-        let since = back.and_then(|at| self.unexplained.remove(at));
-        let since = since.map_or(now, |left| left.since);
+        // A departed worker that reconnects had only lost its link, so drop its departure and keep
+        // its original start time.
+        let departed_index = self.unexplained.iter().position(|departed| departed.name == name);
+        let since = departed_index.and_then(|index| self.unexplained.remove(index));
+        let since = since.map_or(now, |departed| departed.since);
         self.present
             .entry(child)
             .or_insert((since, shape.memory_bytes));
@@ -84,11 +87,12 @@ impl JobEnds {
         }
         let running = sched.running_at(child).into_iter();
         let attempts = Vec::from_iter(running.filter_map(|key| Some((key.master, describe(key)?))));
-        // After a restart of this process, an adopted attempt is older than its worker's link.
+        // The job lasted at least as long as its longest attempt. That can exceed the worker's
+        // connection time if this process has restarted.
         let Some(longest) = attempts.iter().map(|(_, attempt)| attempt.run_time).max() else {
             return;
         };
-        let left = LeftWorker {
+        let departed = LeftWorker {
             name: name.to_owned(),
             since,
             departure,
@@ -97,15 +101,15 @@ impl JobEnds {
             attempts,
         };
         if is_at_limit {
-            return self.explain(&left, None);
+            return self.explain(&departed, None);
         }
         if self.unexplained.len() == UNEXPLAINED_MAX {
             self.unexplained.pop_front();
         }
-        self.unexplained.push_back(left);
+        self.unexplained.push_back(departed);
     }
 
-    /// Applies the causes of job ends that a pool has learned from its batch system.
+    /// Matches the ended jobs in a pool's report to departed workers.
     pub fn accept(&mut self, frame: &Pools) {
         self.growable.clone_from(&frame.growable);
         if frame.ended.is_empty() {
@@ -113,10 +117,10 @@ impl JobEnds {
         }
         let causes =
             BTreeMap::from_iter(frame.ended.iter().map(|ended| (&*ended.job, ended.cause)));
-        for left in std::mem::take(&mut self.unexplained) {
-            match causes.get(job_of_worker(&left.name)) {
-                Some(cause) => self.explain(&left, Some(*cause)),
-                None => self.unexplained.push_back(left),
+        for departed in std::mem::take(&mut self.unexplained) {
+            match causes.get(job_of_worker(&departed.name)) {
+                Some(cause) => self.explain(&departed, Some(*cause)),
+                None => self.unexplained.push_back(departed),
             }
         }
     }
@@ -126,10 +130,11 @@ impl JobEnds {
         std::mem::take(&mut self.explained)
     }
 
-    /// Makes a frame for each master. Without a `reported` cause, the worker has reached its limit.
-    fn explain(&mut self, left: &LeftWorker, reported: Option<JobEndCause>) {
+    /// Queues a `JobEnded` frame for each master. If no cause was `reported`, the worker reached
+    /// its announced time limit.
+    fn explain(&mut self, departed: &LeftWorker, reported: Option<JobEndCause>) {
         let cause = reported.unwrap_or(JobEndCause::TimeLimit);
-        let pool = pool_of_worker(&left.name);
+        let pool = pool_of_worker(&departed.name);
         let pool = self
             .growable
             .iter()
@@ -140,7 +145,7 @@ impl JobEnds {
             JobEndCause::Preempted | JobEndCause::NodeFailure => false,
         });
         let mut by_master: BTreeMap<MasterId, Vec<CutAttempt>> = BTreeMap::new();
-        for (master, attempt) in &left.attempts {
+        for (master, attempt) in &departed.attempts {
             by_master.entry(*master).or_default().push(*attempt);
         }
         for (master, attempts) in by_master {
@@ -150,13 +155,13 @@ impl JobEnds {
                     end: JobEnd {
                         cause,
                         // Round up to whole seconds, because users see this value.
-                        time: Span::secs(left.time.0.div_ceil(1_000_000)),
-                        memory_bytes: left.memory_bytes,
+                        time: Span::secs(departed.time.0.div_ceil(1_000_000)),
+                        memory_bytes: departed.memory_bytes,
                     },
-                    was_announced: left.departure == Departure::Announced,
+                    was_announced: departed.departure == Departure::Announced,
                     was_foreseen: reported.is_none(),
                     may_grow,
-                    running: u32::try_from(left.attempts.len()).unwrap_or(u32::MAX),
+                    running: u32::try_from(departed.attempts.len()).unwrap_or(u32::MAX),
                     attempts,
                 }));
         }

@@ -1,10 +1,11 @@
-//! The position of a master or foreman in its journal, which decides when messages may be sent.
+//! Tracks a master's or foreman's position in its journal. Outgoing messages are held back until
+//! the records that they depend on are durable.
 
 use muster_proto::Lsn;
 
 use crate::Gates;
 
-/// The last record of a journal, and the one for which assignments wait.
+/// The last record that was appended, and the record that task assignments must wait for.
 #[derive(Debug)]
 pub struct JournalPosition {
     last: Lsn,
@@ -20,7 +21,7 @@ impl JournalPosition {
         }
     }
 
-    /// Returns the last record that was given to the journal.
+    /// Returns the sequence number of the last appended record.
     pub fn last(&self) -> Lsn {
         self.last
     }
@@ -41,7 +42,7 @@ impl JournalPosition {
         self.assign_after = self.last;
     }
 
-    /// Returns the gates for the messages of this turn.
+    /// Returns the records that must be durable before the currently queued messages are sent.
     pub fn gates(&self) -> Gates {
         Gates {
             recorded: self.last,

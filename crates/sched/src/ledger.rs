@@ -1,4 +1,5 @@
-//! Collects the usage of attempts and batch jobs until a master or foreman writes it to its journal.
+//! Usage accounting. Buffers the core time and GPU time of task attempts and batch jobs until a
+//! master or foreman writes them to its journal.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +10,16 @@ use muster_proto::{Span, Time};
 
 use crate::Meter;
 
-/// The part of the ledger that is not recorded yet. The recorded part is a [`UsageTable`].
+/// The usage that has not been journaled yet. The journaled usage is in a [`UsageTable`].
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// The running attempts.
+    /// Measures the running attempts.
     pub meter: Meter,
     /// The name of the foreman; empty at a master.
     foreman: String,
     pending: BTreeMap<UsageAccount, Usage>,
     due: Option<Time>,
-    /// Each pool's last reported total, and when its running jobs are charged next.
+    /// For each worker pool: its last reported total, and when its running jobs are next charged.
     pools: BTreeMap<String, (Usage, Time)>,
 }
 
@@ -44,7 +45,8 @@ impl Ledger {
         }
     }
 
-    /// Charges an attempt. A long attempt is due at once, so that a crash loses little.
+    /// Charges an attempt. Short attempts are batched, but a long attempt is journaled immediately,
+    /// so that a crash loses little usage.
     pub fn add_attempt(&mut self, now: Time, entry: &SiteTask) {
         let due = if entry.wall >= DELAY {
             now
@@ -54,8 +56,8 @@ impl Ledger {
         self.add(due, self.account_of(entry), entry.usage());
     }
 
-    /// Notes the `total` time of a pool's jobs, and returns the increase if it is charged now. That
-    /// happens once a minute, and when the total has stopped growing.
+    /// Takes the `total` usage of a pool's batch jobs, and charges the increase once a minute or
+    /// when the total stops growing. Returns the increase if it was charged.
     pub fn add_jobs(
         &mut self,
         now: Time,
@@ -90,7 +92,7 @@ impl Ledger {
             .map(|(account, usage)| (account, *usage))
     }
 
-    /// Takes the pending charges as rows to record, if they are due by `time`.
+    /// Removes the pending charges and returns them as rows to journal, if they are due by `time`.
     pub fn take_rows(&mut self, time: Time, now_ms: u64, table: &UsageTable) -> Vec<UsageRow> {
         if self.due.take_if(|due| *due <= time).is_none() {
             return Vec::new();
@@ -122,6 +124,6 @@ impl Ledger {
     }
 }
 
-/// The time for which short attempts are collected into one record.
+/// How long short attempts are batched into one journal record.
 const DELAY: Span = Span::secs(1);
 const JOBS_INTERVAL: Span = Span::secs(60);

@@ -1,10 +1,11 @@
-//! The scheduler, and the other parts that masters, foremen and workers share. No IO, no clock, no
-//! random source.
+//! The scheduler, and other components that masters, foremen and workers share. The crate is
+//! deterministic: it performs no IO, reads no clock, and uses only seeded randomness.
 //!
-//! A master and a foreman are both parents: they know their children, choose which task goes to
-//! which, hand it over, and collect the result. A foreman and a worker are both children: they
-//! fetch inputs, keep results until the parent has them, and list what they hold after a reconnect.
-//! Each of these jobs is implemented here once.
+//! Masters and foremen both act as parents: they track their children, choose a child for each
+//! task, send the task, and collect the result. Foremen and workers both act as children: they
+//! fetch inputs, keep results until the parent has them, and list the tasks that they hold after a
+//! reconnect. Each of these jobs is implemented once, in this crate. A pool, mentioned below,
+//! starts workers as batch jobs or over ssh.
 //!
 //! | job | module | types |
 //! |---|---|---|

@@ -4,7 +4,8 @@ use muster_proto::limits::{LINGER, LINGER_BATCH_MIN, LINGER_MAX};
 use muster_proto::machine::Deadline;
 use muster_proto::{Span, Time};
 
-/// The delay of a batch: [`LINGER`], or [`LINGER_MAX`] if at least [`LINGER_BATCH_MIN`] messages have gathered by then.
+/// A batching timer. It waits for [`LINGER`], or for [`LINGER_MAX`] if at least
+/// [`LINGER_BATCH_MIN`] messages have accumulated by then.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Linger {
     delay: Option<Delay>,
@@ -18,19 +19,20 @@ struct Delay {
 }
 
 impl Linger {
-    /// Whether a batch of `gathered` messages has waited long enough. Begins the delay with the first call.
-    pub fn is_over(&mut self, now: Time, gathered: usize) -> bool {
-        self.is_over_after(now, gathered, Span::ZERO)
+    /// Returns whether a batch of `message_count` messages has waited long enough. The first call starts
+    /// the timer.
+    pub fn is_over(&mut self, now: Time, message_count: usize) -> bool {
+        self.is_over_after(now, message_count, Span::ZERO)
     }
 
-    /// Like [`Linger::is_over`], but waits at least for `least`, which may change between calls.
-    pub fn is_over_after(&mut self, now: Time, gathered: usize, least: Span) -> bool {
+    /// Like [`Linger::is_over`], but waits at least for `min_delay`, which may change between calls.
+    pub fn is_over_after(&mut self, now: Time, message_count: usize, min_delay: Span) -> bool {
         let delay = self.delay.get_or_insert(Delay {
             since: now,
             until: now + LINGER,
         });
-        let is_fast = now >= delay.since + LINGER && gathered >= LINGER_BATCH_MIN;
-        delay.until = delay.since + least.max(if is_fast { LINGER_MAX } else { LINGER });
+        let is_high_rate = now >= delay.since + LINGER && message_count >= LINGER_BATCH_MIN;
+        delay.until = delay.since + min_delay.max(if is_high_rate { LINGER_MAX } else { LINGER });
         now >= delay.until
     }
 
@@ -48,7 +50,7 @@ impl Linger {
     }
 }
 
-/// The `why` text of the deadline at which a batch is sent.
+/// The label of the deadline at which a batch is sent.
 pub const LINGER_DEADLINE: &str = "a batch of messages is due";
 
 #[cfg(test)]
@@ -57,24 +59,24 @@ mod tests {
 
     #[test]
     fn large_batches_linger_longer_than_small_batches() {
-        let begun = Time(1_000);
-        let mut few = Linger::default();
-        assert!(!few.is_over(begun, 1));
+        let start = Time(1_000);
+        let mut small_batch = Linger::default();
+        assert!(!small_batch.is_over(start, 1));
         assert_eq!(
-            few.deadline().map(|deadline| deadline.at),
-            Some(begun + LINGER)
+            small_batch.deadline().map(|deadline| deadline.at),
+            Some(start + LINGER)
         );
-        assert!(few.is_over(begun + LINGER, LINGER_BATCH_MIN - 1));
+        assert!(small_batch.is_over(start + LINGER, LINGER_BATCH_MIN - 1));
 
-        let mut many = Linger::default();
-        assert!(!many.is_over(begun, 1));
-        assert!(!many.is_over(begun + LINGER, LINGER_BATCH_MIN));
+        let mut large_batch = Linger::default();
+        assert!(!large_batch.is_over(start, 1));
+        assert!(!large_batch.is_over(start + LINGER, LINGER_BATCH_MIN));
         assert_eq!(
-            many.deadline().map(|deadline| deadline.at),
-            Some(begun + LINGER_MAX)
+            large_batch.deadline().map(|deadline| deadline.at),
+            Some(start + LINGER_MAX)
         );
-        assert!(many.is_over(begun + LINGER_MAX, LINGER_BATCH_MIN));
-        many.end();
-        assert_eq!(many.deadline(), None);
+        assert!(large_batch.is_over(start + LINGER_MAX, LINGER_BATCH_MIN));
+        large_batch.end();
+        assert_eq!(large_batch.deadline(), None);
     }
 }

@@ -1,8 +1,8 @@
-//! Measures how long each attempt occupies a worker, for the ledger.
+//! Measures how long each task attempt occupies a worker, for usage accounting.
 //!
-//! A result states its run time. An attempt that is evicted, cancelled or lost has no result, so its
-//! time follows from the worker's activity reports. If a worker disconnects, its attempts are charged
-//! up to that moment. If it returns, only the rest of their time is charged.
+//! A result states its own run time. An attempt that is evicted, cancelled or lost has no result,
+//! so its time is derived from the worker's activity reports. If a worker disconnects, its attempts
+//! are charged up to that moment. If it reconnects, only the remaining time is charged.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,15 +13,17 @@ use muster_proto::usage::RunCost;
 use muster_proto::wire::WorkerActivity;
 use muster_proto::{AttemptId, Peer, Span, TaskKey, Time};
 
-/// The running attempts of the workers of one foreman or master.
+/// Tracks the attempts that run on directly connected workers.
 ///
-/// The methods return entries for the site's log, without the project, the site and the command.
+/// The methods return entries for the site's task log, with the project, site and command left
+/// empty.
 #[derive(Debug, Default)]
 pub struct Meter {
     /// The time that it takes to notice that a worker has died.
     link_timeout: Span,
     workers: BTreeMap<Peer, BTreeMap<TaskKey, MeteredRun>>,
-    /// The latest results with their run times, because a worker repeats unacknowledged results.
+    /// Recently charged results and their run times. Prevents double charging when a worker resends
+    /// an unacknowledged result.
     charged: BTreeSet<(AttemptId, Span)>,
     charged_order: VecDeque<(AttemptId, Span)>,
 }
@@ -53,8 +55,8 @@ impl Meter {
         }
     }
 
-    /// Notes which attempts a worker runs, and charges the attempts that have disappeared.
-    /// `cost_of` is for workers of earlier releases, which report no costs.
+    /// Applies a worker's activity report, and charges the attempts that are no longer listed.
+    /// `cost_of` is the fallback for workers on earlier releases, which report no costs.
     pub fn note_activity(
         &mut self,
         now: Time,
@@ -64,7 +66,7 @@ impl Meter {
     ) -> Vec<SiteTask> {
         let mut costs = BTreeMap::from_iter(activity.costs.iter().cloned());
         let runs = self.workers.entry(worker.clone()).or_default();
-        let mut before = std::mem::take(runs);
+        let mut previous_runs = std::mem::take(runs);
         for task in &activity.tasks {
             let Some(run_time) = task.run_time else {
                 continue;
@@ -83,17 +85,17 @@ impl Meter {
                     },
                 )
             };
-            if let Some(same) = before.get(&task.key)
-                && same.state != RunState::Ended
-                && same.run_time <= run_time
+            if let Some(previous) = previous_runs.get(&task.key)
+                && previous.state != RunState::Ended
+                && previous.run_time <= run_time
             {
-                run.charged_time = same.charged_time;
-                before.remove(&task.key);
+                run.charged_time = previous.charged_time;
+                previous_runs.remove(&task.key);
             }
             runs.insert(task.key, run);
         }
         let mut entries = Vec::new();
-        for (key, mut run) in before {
+        for (key, mut run) in previous_runs {
             entries.extend(run.interrupt(now, ACTIVITY_DELAY, key, worker));
             if std::mem::replace(&mut run.state, RunState::Ended) != RunState::Ended
                 || costs.contains_key(&key)
@@ -108,18 +110,19 @@ impl Meter {
         entries
     }
 
-    /// Charges an attempt that has ended. `leased` is its cost, if the worker holds its current lease.
+    /// Charges an attempt that has ended. `lease_cost` is `Some` if the worker holds the task's current
+    /// lease.
     pub fn note_end(
         &mut self,
         now: Time,
         worker: &Peer,
         attempt: AttemptId,
         end: &AttemptEnd,
-        leased: Option<RunCost>,
+        lease_cost: Option<RunCost>,
     ) -> Option<SiteTask> {
         if let AttemptEnd::Ran(ran) = end
             && self.is_repeated(attempt, ran.measured.wall)
-            && leased.is_none()
+            && lease_cost.is_none()
         {
             return None;
         }
@@ -127,7 +130,7 @@ impl Meter {
             .workers
             .get_mut(worker)
             .and_then(|runs| runs.remove(&attempt.key));
-        let mut run = run.or_else(|| Some(MeteredRun::ended(now, leased?)))?;
+        let mut run = run.or_else(|| Some(MeteredRun::ended(now, lease_cost?)))?;
         let AttemptEnd::Ran(ran) = end else {
             return run.interrupt(now, Span::ZERO, attempt.key, worker);
         };

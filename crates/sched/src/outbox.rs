@@ -1,4 +1,4 @@
-//! Collects the messages of a turn, so that each link gets few frames.
+//! Batches the outgoing messages of one turn (an event loop iteration) into a few frames per link.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use muster_proto::wire::{
 };
 use muster_proto::{AttemptId, AttemptNo, Digest, LinkId, Lsn, MasterId, TaskId, TemplateId};
 
-/// The effect that sends a frame at once.
+/// Returns an output that sends `frame` immediately.
 pub fn send_now<E, C>(link: LinkId, frame: impl Into<Frame>) -> Output<E, C> {
     Output::Send {
         link,
@@ -22,7 +22,7 @@ pub fn send_now<E, C>(link: LinkId, frame: impl Into<Frame>) -> Output<E, C> {
     }
 }
 
-/// The effect that sends a frame when a journal record is durable.
+/// Returns an output that sends `frame` once the journal record `lsn` is durable.
 pub fn send_after<E, C>(lsn: Lsn, link: LinkId, frame: impl Into<Frame>) -> Output<E, C> {
     Output::Send {
         link,
@@ -50,9 +50,11 @@ pub struct Outbox {
 /// The journal records that must be durable before messages are sent.
 #[derive(Clone, Copy, Debug)]
 pub struct Gates {
-    /// For reports and acknowledgements: nothing is acknowledged before it is durable.
+    /// The record that reports and acknowledgements wait for, so that nothing is acknowledged
+    /// before it is durable.
     pub recorded: Lsn,
-    /// For cancellations and retired templates: they must not overtake the assignments that they refer to.
+    /// The record that assignments wait for. Cancellations and template retirements wait for it
+    /// too, so that they cannot overtake an assignment.
     pub assigned: Lsn,
 }
 
@@ -129,7 +131,8 @@ impl Outbox {
             .push(template);
     }
 
-    /// Tells a child to retain a file of a result that is acknowledged in the same turn, or to retain it no longer.
+    /// Tells a child to keep or release a result file. The message is sent before this turn's
+    /// acknowledgements.
     pub fn set_retention(
         &mut self,
         link: LinkId,
@@ -155,12 +158,11 @@ impl Outbox {
         self.retentions.retain(|(to, _), _| *to != link);
     }
 
-    /// The number of reports that are collected.
+    /// Returns the number of queued reports.
     pub fn report_count(&self) -> usize {
         self.reports.values().map(Vec::len).sum()
     }
 
-    /// Whether there is no message.
     pub fn is_empty(&self) -> bool {
         self.reports.is_empty()
             && self.acks.is_empty()
@@ -173,7 +175,7 @@ impl Outbox {
             && self.retentions.is_empty()
     }
 
-    /// Sends the cancellations ahead of the end of the turn, so that they precede its assignments.
+    /// Sends the cancellations early, so that they precede this turn's assignments.
     pub fn flush_cancels<E, C>(&mut self, gates: Gates, out: &mut Vec<Output<E, C>>) {
         for ((link, master), attempts) in std::mem::take(&mut self.cancels) {
             for attempts in cut(attempts, |_| 0) {
@@ -195,7 +197,7 @@ impl Outbox {
         }
     }
 
-    /// Sends all messages, cut into frames.
+    /// Sends all queued messages, split into frames.
     pub fn flush<E, C>(&mut self, gates: Gates, out: &mut Vec<Output<E, C>>) {
         let Gates { recorded, assigned } = gates;
         let mut send = |link, frame, lsn| out.push(send_after(lsn, link, frame));

@@ -1,4 +1,7 @@
-//! How many workers the pools behind each link can still start, and which tasks they refuse.
+//! Tracks the spare capacity of the pools that are reachable over each link.
+//!
+//! A pool starts workers as batch jobs or over ssh. Its room is the number of workers that it can
+//! still start, and its notes explain why it starts none for some or all tasks.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +9,7 @@ use muster_proto::LinkId;
 use muster_proto::limits::POOL_NOTES_MAX;
 use muster_proto::wire::{PoolNote, WaitingTasks};
 
-/// The number of workers that the pools behind each link can still start, and what they cannot run.
+/// The room and the notes that were last reported over each link.
 #[derive(Debug, Default)]
 pub struct PoolCapacities {
     rooms: BTreeMap<LinkId, u32>,
@@ -36,15 +39,15 @@ impl PoolCapacities {
     /// Returns the notes that apply to all tasks, or to tasks that no pool with spare capacity can
     /// run.
     pub fn notes(&self) -> Vec<PoolNote> {
-        let is_final = |note: &&PoolNote| {
+        let has_no_alternative = |note: &&PoolNote| {
             note.tasks
                 .iter()
-                .all(|tasks| self.rooms_for(tasks).all(|(_, room)| room == 0))
+                .all(|tasks| self.rooms_for(tasks).all(|(_, spare_workers)| spare_workers == 0))
         };
         self.notes
             .values()
             .flatten()
-            .filter(is_final)
+            .filter(has_no_alternative)
             .take(POOL_NOTES_MAX)
             .cloned()
             .collect()
@@ -57,7 +60,7 @@ impl PoolCapacities {
 
     /// Returns whether the pools behind a link can start a worker.
     pub fn has_room(&self, link: LinkId) -> bool {
-        self.rooms.get(&link).is_some_and(|room| *room > 0)
+        self.rooms.get(&link).is_some_and(|spare_workers| *spare_workers > 0)
     }
 
     /// Removes a lost link. Returns whether it had pools.
@@ -68,7 +71,7 @@ impl PoolCapacities {
 
     /// Returns the total number of workers that all pools can still start.
     pub fn total(&self) -> u32 {
-        let sum: u64 = self.rooms.values().map(|room| u64::from(*room)).sum();
+        let sum: u64 = self.rooms.values().map(|spare_workers| u64::from(*spare_workers)).sum();
         u32::try_from(sum).unwrap_or(u32::MAX)
     }
 
@@ -76,7 +79,7 @@ impl PoolCapacities {
     fn rooms_for(&self, tasks: &WaitingTasks) -> impl Iterator<Item = (LinkId, u32)> {
         self.rooms
             .iter()
-            .map(|(link, room)| (*link, *room))
+            .map(|(link, spare_workers)| (*link, *spare_workers))
             .filter(|(link, _)| !self.refuses(*link, tasks))
     }
 
@@ -95,9 +98,9 @@ mod tests {
 
     #[test]
     fn b1_a_refusal_is_reported_only_if_no_other_pool_has_room() {
-        let mut rooms = PoolCapacities::default();
-        rooms.set_room(LinkId(1), 1);
-        rooms.set_room(LinkId(2), 50);
+        let mut capacities = PoolCapacities::default();
+        capacities.set_room(LinkId(1), 1);
+        capacities.set_room(LinkId(2), 50);
         let tasks = WaitingTasks {
             resources: Resources::cores(1),
             ..WaitingTasks::default()
@@ -109,10 +112,10 @@ mod tests {
             },
         );
 
-        rooms.set_notes(LinkId(2), vec![note.clone()]);
+        capacities.set_notes(LinkId(2), vec![note.clone()]);
 
-        assert_eq!(rooms.notes(), []);
-        rooms.disconnect(LinkId(1));
-        assert_eq!(rooms.notes(), [note]);
+        assert_eq!(capacities.notes(), []);
+        capacities.disconnect(LinkId(1));
+        assert_eq!(capacities.notes(), [note]);
     }
 }

@@ -1,4 +1,5 @@
-//! Counts the workers below a master or foreman by site and pool.
+//! Counts the workers below a master or foreman by site and pool. A pool is a named group of
+//! workers that are started as batch jobs or over ssh.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use muster_proto::{LinkId, Role};
 
 use crate::ChildRegistry;
 
-/// The connected workers by pool, and what foremen have reported. A worker that comes or leaves costs O(log n).
+/// Combines the directly connected workers with the counts that foremen report. Adding or removing
+/// a worker costs O(log n).
 #[derive(Debug, Default)]
 pub struct PoolTable {
     workers: BTreeMap<LinkId, Worker>,
@@ -17,7 +19,7 @@ pub struct PoolTable {
     has_changed: bool,
 }
 
-/// A site and a pool.
+/// A site name and a pool name.
 type PoolKey = (String, String);
 
 #[derive(Debug)]
@@ -35,7 +37,7 @@ struct PoolWorkers {
 }
 
 impl PoolTable {
-    /// Counts the child at `link` with its offer, if it is a worker.
+    /// Adds or updates the worker at `link` with the resources that it offers. Ignores foremen.
     pub fn set_offer(&mut self, link: LinkId, offer: &Offer, children: &ChildRegistry) {
         let peer = children
             .child_at(link)
@@ -62,8 +64,8 @@ impl PoolTable {
         self.has_changed = true;
     }
 
-    /// Replaces what the peer at `link` has reported. A foreman may report only its own site and
-    /// the sites below, and a user may not report workers.
+    /// Replaces the report from `link`. A pool at a site that is not below the reporting foreman is
+    /// attributed to that foreman's own site. Worker counts from a user are discarded.
     pub fn set_reported(&mut self, link: LinkId, mut frame: Pools, children: &ChildRegistry) {
         let foreman = children
             .child_at(link)
@@ -105,9 +107,9 @@ impl PoolTable {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Returns the first [`POOLS_MAX`] pools by site and name.
+    /// Returns at most [`POOLS_MAX`] summaries, sorted by site and name.
     pub fn summaries(&self) -> Vec<PoolSummary> {
-        let own = self.pools.iter().map(|((site, name), pool)| PoolSummary {
+        let local = self.pools.iter().map(|((site, name), pool)| PoolSummary {
             site: site.clone(),
             name: name.clone(),
             size: PoolSize {
@@ -118,9 +120,9 @@ impl PoolTable {
             ..PoolSummary::default()
         });
         let mut merged: BTreeMap<PoolKey, PoolSummary> = BTreeMap::new();
-        for pool in own.chain(self.reported.values().flatten().cloned()) {
+        for pool in local.chain(self.reported.values().flatten().cloned()) {
             let entry = merged.entry((pool.site.clone(), pool.name.clone()));
-            entry.and_modify(|known| known.merge(&pool)).or_insert(pool);
+            entry.and_modify(|existing| existing.merge(&pool)).or_insert(pool);
         }
         merged.into_values().take(POOLS_MAX).collect()
     }

@@ -1,4 +1,9 @@
-//! What a master or foreman knows of the pools below it.
+//! Tracks the pools below a master or foreman, and tells them which tasks need workers (the
+//! demand).
+//!
+//! A pool starts workers as batch jobs or over ssh. Its room is the number of workers that it can
+//! still start. Retiring a worker stops new tasks from going to it, so that its job can be
+//! cancelled.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +16,11 @@ use muster_proto::{LinkId, Peer, Role};
 use crate::worker_samples::WorkerSamples;
 use crate::{ChildRegistry, PoolCapacities, PoolTable, Scheduler};
 
-/// The workers that pools can still start, and the jobs and workers that they have.
+/// The capacity, jobs and workers that pools have reported.
 #[derive(Debug, Default)]
 pub struct PoolTracker {
-    /// The foremen that were last told that no task is waiting. Their pools rarely poll for demand.
+    /// The foremen that were last told that no task is waiting. They must be notified of new tasks,
+    /// because their pools poll only rarely.
     idle: std::collections::BTreeSet<LinkId>,
     rooms: PoolCapacities,
     samples: WorkerSamples,
@@ -58,16 +64,17 @@ impl PoolTracker {
         self.rooms.contains(link)
     }
 
-    /// Takes the foremen that have to be told when tasks are waiting again.
+    /// Removes and returns the foremen to notify now that tasks are waiting again.
     pub fn take_idle(&mut self) -> Vec<LinkId> {
         std::mem::take(&mut self.idle).into_iter().collect()
     }
 
     /// Returns the waiting tasks for which the pools behind a link may start workers.
     ///
-    /// Every site is told about all tasks, because any site's batch queue may move first (S4). A
-    /// link that does not belong to a child leads to this process's own pools. They get the tasks
-    /// in the order of service, and are also told about their workers.
+    /// Every site is told about all tasks, so that a long batch queue at one site does not hold up
+    /// the work (guarantee S4). A link that does not belong to a child leads to this process's own
+    /// pools. Those pools get the tasks in scheduling order, along with descriptions of their
+    /// recent workers.
     pub fn demand(
         &mut self,
         link: LinkId,
@@ -75,33 +82,33 @@ impl PoolTracker {
         children: &ChildRegistry,
         sched: &Scheduler,
     ) -> Demand {
-        let is_own = children.child_at(link).is_none();
-        if !is_own && waiting.is_empty() {
+        let is_local_pool = children.child_at(link).is_none();
+        if !is_local_pool && waiting.is_empty() {
             self.idle.insert(link);
         }
-        let site = children
+        let foreman = children
             .child_at(link)
             .and_then(|child| children.peer_of(child));
         let is_wanted = |tasks: &&WaitingTasks| {
             tasks.count > 0
                 && self.rooms.has_room(link)
-                && site.is_none_or(|peer| !tasks.excluded.contains(&peer.site))
+                && foreman.is_none_or(|peer| !tasks.excluded.contains(&peer.site))
         };
         let mut tasks = Vec::from_iter(waiting.iter().filter(is_wanted).take(SHAPES_MAX).cloned());
-        if is_own {
+        if is_local_pool {
             tasks = sched.sort_demand(tasks);
         }
         let mut drained = sched.drained_names();
-        // No job should start on a host that all waiting tasks exclude.
+        // Report hosts that every waiting task excludes as drained, so that no job starts on them.
         let excluded = tasks.first().into_iter().flat_map(|first| &first.excluded);
-        let useless =
+        let excluded_by_all =
             excluded.filter(|name| tasks.iter().all(|entry| entry.excluded.contains(name)));
-        let room = DRAINS_MAX.saturating_sub(drained.len());
-        drained.extend(useless.take(room).cloned());
+        let remaining = DRAINS_MAX.saturating_sub(drained.len());
+        drained.extend(excluded_by_all.take(remaining).cloned());
         Demand {
             tasks,
             drained,
-            samples: if is_own {
+            samples: if is_local_pool {
                 self.samples.collect(sched)
             } else {
                 Vec::new()
@@ -109,7 +116,7 @@ impl PoolTracker {
         }
     }
 
-    /// Keeps the whole offer of a worker for the pool that has started it.
+    /// Remembers the resources that a worker offers, to pass them on to the pool that started it.
     pub fn add_sample(
         &mut self,
         link: LinkId,
@@ -120,15 +127,15 @@ impl PoolTracker {
         self.samples.add(link, offer, children, sched);
     }
 
-    /// Counts the workers of a child's offer.
+    /// Updates the per-pool worker counts from a child's offer.
     pub fn set_offer(&mut self, link: LinkId, offer: &Offer, children: &ChildRegistry) {
         if let Some(table) = &mut self.table {
             table.set_offer(link, offer, children);
         }
     }
 
-    /// Registers a user link. The pools of this process also connect as users, with the owner's
-    /// keys or the keys of a host of `site`. Only peers with those keys may retire workers.
+    /// Registers a user link. This process's own pools also connect as users, with either the
+    /// owner's keys or the keys of a host at `site`. Only those peers may retire workers.
     pub fn connect_user(&mut self, link: LinkId, peer: &Peer, site: Option<&str>) {
         if peer.role == Role::User || Some(peer.site.as_str()) == site {
             self.add_operator(link);
@@ -196,7 +203,7 @@ impl PoolTracker {
         self.rooms.refuses(link, tasks)
     }
 
-    /// Returns why pools start no workers.
+    /// Returns the pools' reasons for not starting workers.
     pub fn notes(&self) -> &[PoolNote] {
         &self.notes
     }

@@ -1,5 +1,6 @@
-//! Decides when a parent recalls unstarted tasks because other children have free slots. For
-//! example, a site may be busy with another master, or tasks may take longer than expected.
+//! Decides when a parent takes back (recalls) unstarted tasks from one child because other children
+//! have free slots. This happens, for example, when a site is busy with another master, or when
+//! tasks take longer than expected.
 
 use std::collections::BTreeSet;
 
@@ -10,20 +11,21 @@ use muster_proto::{Span, TaskKey, Time};
 
 use crate::{ChildId, Placement, Scheduler};
 
-/// Looks for tasks to recall shortly after each change. While it finds the same tasks, it repeats
-/// the recall at growing intervals.
+/// Searches for tasks to recall shortly after each change. While it keeps finding the same tasks,
+/// it repeats the recall with exponential back-off.
 #[derive(Debug, Default)]
 pub struct RecallTimer {
-    /// The earliest time of the next search, which looks at every child.
+    /// The earliest time for the next search. Searches are rate-limited because they visit every
+    /// child.
     next_search: Time,
-    /// The time of the next search, if tasks may wait at children.
+    /// When the timer next fires. `None` if no child can have unstarted tasks.
     due: Option<Time>,
     /// When to recall the same tasks again. `wait` is the current back-off interval.
     next_repeat: Time,
     wait: Span,
-    /// The tasks of the last recall that have not been returned.
+    /// The tasks from the latest recall that have not been returned yet.
     asked: BTreeSet<Placement>,
-    /// The tasks of the previous request, whose replies may still be in flight.
+    /// The tasks from the recall before that, whose replies may still be in flight.
     asked_before: BTreeSet<Placement>,
     /// Tasks that were recalled because a larger task needs their worker, their inputs are slow to
     /// arrive, or a parent wants them.
@@ -39,47 +41,50 @@ impl RecallTimer {
         })
     }
 
-    /// Returns the tasks to recall now, each with the child that holds it. Called in each turn.
+    /// Returns the tasks to recall now, each with the child that holds it. Called in each event
+    /// loop iteration.
     pub fn take_due(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
-        let mut held = sched.take_displaced_tasks();
-        held.extend(sched.take_overdue(RECALLED_MAX));
-        self.note_wanted(&held);
+        let mut to_recall = sched.take_displaced_tasks();
+        to_recall.extend(sched.take_overdue(RECALLED_MAX));
+        self.note_wanted(&to_recall);
         self.due = None;
         if !sched.may_have_unstarted() {
             self.wait = Span::ZERO;
         } else if now < self.next_search {
             self.due = Some(self.next_search);
         } else {
-            held.extend(self.search(now, sched));
+            to_recall.extend(self.search(now, sched));
         }
-        held
+        to_recall
     }
 
-    /// Records tasks that the caller recalls.
-    pub fn note_wanted(&mut self, held: &[Placement]) {
+    /// Records tasks that were recalled outside the periodic search.
+    pub fn note_wanted(&mut self, to_recall: &[Placement]) {
         if self.wanted.len() > 16 * RECALLED_MAX {
-            // Most entries are stale, because their tasks ran instead of being returned.
+            // Clear the set to bound its size. Most entries are stale, because their tasks ran
+            // instead of being returned.
             self.wanted.clear();
         }
-        self.wanted.extend(held);
+        self.wanted.extend(to_recall);
     }
 
     fn search(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
-        let pause = Span(WAIT_MIN.0 * (1 + sched.open_children() / CHILDREN_PER_WAIT));
-        self.next_search = now + pause;
-        let held = sched.find_recall_candidates(RECALLED_MAX);
-        let is_known = held.iter().all(|placement| self.asked.contains(placement));
-        if is_known && now < self.next_repeat {
+        let min_interval = Span(WAIT_MIN.0 * (1 + sched.open_children() / CHILDREN_PER_WAIT));
+        self.next_search = now + min_interval;
+        let to_recall = sched.find_recall_candidates(RECALLED_MAX);
+        let is_repeat = to_recall.iter().all(|placement| self.asked.contains(placement));
+        if is_repeat && now < self.next_repeat {
             self.due = Some(self.next_repeat.max(self.next_search));
             return Vec::new();
         }
-        // A task may be returned later, after its inputs arrive or a worker returns it.
-        let longer = (self.wait + self.wait).min(WAIT_MAX);
-        self.wait = if is_known { longer.max(pause) } else { pause };
+        // Keep repeating the recall with back-off, because a child may only be able to return a
+        // task later, once its inputs arrive or a worker gives it back.
+        let doubled = (self.wait + self.wait).min(WAIT_MAX);
+        self.wait = if is_repeat { doubled.max(min_interval) } else { min_interval };
         self.next_repeat = now + self.wait;
         self.due = Some(self.next_repeat);
-        self.asked_before = std::mem::replace(&mut self.asked, held.iter().copied().collect());
-        held
+        self.asked_before = std::mem::replace(&mut self.asked, to_recall.iter().copied().collect());
+        to_recall
     }
 
     /// Whether a child has returned an unstarted task in response to a recall.
@@ -90,14 +95,14 @@ impl RecallTimer {
         loss: Loss,
         sched: &Scheduler,
     ) -> bool {
-        // A departing child also returns started tasks. It withdraws its offer first, so the
-        // `is_open` check below detects that case.
+        // A child that is shutting down also returns tasks that had started. It withdraws its offer
+        // first, so the `is_open` check below excludes that case.
         let returned = Placement { key, child };
-        let is_asked = [&mut self.asked, &mut self.asked_before, &mut self.wanted]
-            .map(|asked| asked.remove(&returned))
+        let was_recalled = [&mut self.asked, &mut self.asked_before, &mut self.wanted]
+            .map(|recalled| recalled.remove(&returned))
             .contains(&true);
         // A task with a speculative copy continues as that copy, instead of returning to its queue.
-        is_asked
+        was_recalled
             && sched.speculative_child_of(key).is_none()
             && matches!(loss, Loss::Evicted | Loss::Returned)
             && sched.is_open(child)

@@ -1,4 +1,5 @@
-//! Measures an attempt's progress, so that the more advanced of two attempts can be kept.
+//! Measures how far an attempt has progressed. If a task has two attempts, the one that has run
+//! longer can be kept.
 
 use muster_proto::{Span, Time};
 
@@ -11,12 +12,12 @@ pub struct RunClock {
 }
 
 impl RunClock {
-    /// Starts the clock of a running attempt that has already accumulated the run time `before`.
-    pub fn start(now: Time, before: Span) -> RunClock {
-        RunClock { before, since: now }
+    /// Starts the clock of a running attempt that has already accumulated the run time `initial_run_time`.
+    pub fn start(now: Time, initial_run_time: Span) -> RunClock {
+        RunClock { before: initial_run_time, since: now }
     }
 
-    /// Returns the run time. It is never zero, which stands for an attempt that has not started.
+    /// Returns the run time, but at least one microsecond, because zero means "not started".
     pub fn read(self, now: Time) -> Span {
         Span(self.before.0.saturating_add(now.since(self.since).0).max(1))
     }

@@ -1,4 +1,4 @@
-//! The scheduler: decides which ready task goes to which child.
+//! The scheduler, which decides which ready task goes to which child (a worker or foreman).
 //!
 //! Tasks with equal requirements form a **class** and wait in one queue. The scheduler knows a task
 //! from [`Scheduler::enqueue`] (or [`Scheduler::adopt`]) until its lease ends
@@ -10,16 +10,17 @@
 //!               └──── enqueue ────┴──────── remove ────────┘
 //! ```
 //!
-//! [`Scheduler::place`] serves the classes in the order of `service_order`, at the children that
-//! `eligibility` allows. If the first task of a class fits nowhere, later classes may overtake it,
-//! except on the workers that are reserved for it (see `reservation`).
+//! [`Scheduler::place`] visits the classes in the order that `service_order` defines, and considers
+//! the children that `eligibility` allows. If the first task of a class fits nowhere, later classes
+//! may overtake it, except on the workers that are reserved for it (see `reservation`).
 //!
-//! A task fits a child only if its request fits one of the worker shapes that the child offers. The
-//! free slots of all children are filled first. Children then prefetch tasks, so that they are not
-//! idle for a round trip. A child prefetches at most `limits::PREFETCH_MAX` of work by measured run
-//! times, nothing while run times are unknown, and never more than an even share of the queue. A
-//! site gets extra tasks to cover its overhead, such as staging. While a class waits for a slot,
-//! later classes do not prefetch on the children that could run it.
+//! A child's offer lists its workers by shape (cores, memory, disk and GPUs), and a task fits the
+//! child only if its request fits one of those shapes. The free slots of all children are filled
+//! first. Children then prefetch tasks, so that they are not idle for a round trip. A child
+//! prefetches at most `limits::PREFETCH_MAX` of work by measured run times, nothing while run times
+//! are unknown, and never more than an even share of the queue. A site gets extra tasks to cover
+//! its overhead, such as staging. While a class waits for a slot, later classes do not prefetch on
+//! the children that could run it.
 //!
 //! A child on which every task fails gets work at growing intervals; see `quarantine`. A child on
 //! which one class of tasks fails gets no more tasks of that class; see `host_faults`. A task is
@@ -112,7 +113,7 @@ use self::slow_sites::SlowSites;
 use self::stragglers::Aborts;
 use self::task_table::{NO_TASK, SchedulingState, TaskTable, usual_position};
 
-/// Classes, children, and the tasks that wait or are leased.
+/// The queues, children and leases of one master or foreman.
 #[derive(Debug)]
 pub struct Scheduler {
     tasks: TaskTable,
@@ -148,21 +149,22 @@ pub struct Scheduler {
     run_twice: BTreeSet<TaskKey>,
     /// Classes with running attempts that may become stragglers.
     watched_classes: BTreeSet<u32>,
-    /// The time of the last turn.
+    /// The most recent time that the caller passed in.
     now: Time,
     /// Quarantined children, ordered by the end of their quarantine.
     quarantined: BTreeSet<(Time, u32)>,
-    /// The sum of all shapes.
+    /// The total resources of all children.
     total: ResourceSum,
     /// The number of leases that wait for a slot at their child.
     prefetched: u64,
-    /// The foremen that report waiting tasks, or have not reported.
+    /// The foremen that report waiting tasks, or have not sent a report yet.
     backlogged: BTreeSet<ChildId>,
     /// The number of children that are foremen.
     foremen: u32,
     rng: Rng,
     own_policy: Option<std::sync::Arc<dyn PlacementPolicy>>,
-    /// Children with a slot for the task at hand; kept to reuse its memory.
+    /// A scratch buffer for the children that could take the current task, kept to avoid
+    /// allocations.
     candidates: Vec<ChildRef>,
 }
 
@@ -271,7 +273,7 @@ impl Scheduler {
         self.enter_queue(task);
     }
 
-    /// Moves a ready task before the other tasks of its person and priority.
+    /// Moves a ready task ahead of the other tasks with the same submitter and priority.
     pub fn move_to_front(&mut self, key: TaskKey) {
         if let Some(task) = self.tasks.find(key)
             && let SchedulingState::Ready { avoid, .. } = self.tasks.get(task).state
@@ -314,8 +316,8 @@ impl Scheduler {
         self.classes.get(self.tasks.get(task).class).spec.template
     }
 
-    /// Leases a task to the child whose inventory lists it, even if that exceeds the child's slots.
-    /// The task may have been ready, leased elsewhere or unknown.
+    /// Leases a task to a child that reports already holding it, even if that exceeds the child's
+    /// slots. The task may have been ready, leased elsewhere or unknown.
     ///
     /// # Panics
     /// Panics if the child is unknown or `class` has been released.
@@ -379,13 +381,14 @@ impl Scheduler {
         let category = self.classes.get(number).category;
         self.estimates.finish_fetch(self.now, task);
         self.recalled.remove(&key);
-        // There is a fresh run time to judge by, so the class may be prefetched again.
+        // Allow the class to be prefetched again, now that there is a fresh run time measurement.
         self.classes.get_mut(number).was_recalled = false;
         self.classes
             .change_shares(number, |share, _| share.run_times.add(wall));
         self.categories.get_mut(category).run_times.add(wall);
         if let Some(child) = self.tasks.get(task).state.child() {
-            // Each child has its own run times too, which `Algorithm::FastestTime` compares.
+            // Also record the run time for the site and the child. `Algorithm::FastestTime`
+            // compares the children's run times.
             let holder = self.children.get_mut(child);
             if self.estimates.site_count > 1 || self.foremen > 1 {
                 let estimate = &mut self.categories.get_mut(category).estimate;
@@ -412,7 +415,7 @@ impl Scheduler {
         }
     }
 
-    /// Whether the child of a task has reported its start.
+    /// Returns whether the task's child has reported that it started.
     pub fn is_running(&self, key: TaskKey) -> bool {
         let state = self.tasks.find(key).map(|task| self.tasks.get(task).state);
         matches!(state, Some(SchedulingState::Running { .. }))
@@ -465,20 +468,20 @@ impl Scheduler {
         number.map_or(&[], |number| &self.children.get(number).shapes)
     }
 
-    /// The tasks that a child holds, in order, without speculative copies. Sorts them at each call.
+    /// Returns the tasks that a child holds, excluding speculative copies. Sorts them on each call.
     pub fn leases_of(&self, child: ChildId) -> impl Iterator<Item = TaskKey> + use<> {
         let leases = self
             .children
             .find(child)
             .map(|number| &self.children.get(number).leases);
         let tasks = leases.into_iter().flat_map(|list| self.tasks.iter(list));
-        let firsts = tasks.filter(|task| !self.is_speculative_run(*task));
-        let mut keys: Vec<TaskKey> = firsts.map(|task| self.tasks.get(task).key).collect();
+        let originals = tasks.filter(|task| !self.is_speculative_run(*task));
+        let mut keys: Vec<TaskKey> = originals.map(|task| self.tasks.get(task).key).collect();
         keys.sort_unstable();
         keys.into_iter()
     }
 
-    /// Leases a task that is on no list to `child`.
+    /// Leases a task to `child`. The task must not be in a queue or in another child's lease list.
     fn begin_lease(&mut self, task: u32, child: u32) {
         self.tasks.get_mut(task).state = SchedulingState::Leased {
             child,
@@ -510,7 +513,7 @@ impl Scheduler {
         }
     }
 
-    /// Ends a lease. The task is on no list afterwards.
+    /// Ends a lease, and unlinks the task from its child's lease list.
     fn end_lease(&mut self, task: u32) {
         let Some(child) = self.tasks.get(task).state.child() else {
             return;
@@ -520,7 +523,8 @@ impl Scheduler {
         let number = self.tasks.get(task).class;
         self.estimates.abandon_fetch(self.now, task);
         self.touch_work(number, child).leased -= 1;
-        // The task's master may respond to the result with a new task; see `replying_master`.
+        // Record when the lease ended, because the task's master may answer the result with a new
+        // task. See `replying_master`.
         self.classes
             .change_shares(number, |share, _| share.ended = self.now);
         self.classes.get_mut(number).leased -= 1;
@@ -552,17 +556,18 @@ impl Scheduler {
             .recent()
     }
 
-    /// Returns the time within which a task of a class should end: its time limit, or else twice
-    /// the usual run time.
+    /// Returns how long a task of this class may be expected to run at most: its time limit, or
+    /// otherwise twice the recent mean.
     fn run_time_bound(&self, class: u32) -> Option<Span> {
         let limit = self.classes.get(class).spec.policy.wall_max;
-        limit.or_else(|| self.usual_run_time(class).map(|usual| usual + usual))
+        limit.or_else(|| self.usual_run_time(class).map(|mean| mean + mean))
     }
 
-    /// Puts a ready task that is on no list into its queue.
+    /// Inserts a ready task into its class's queue. The task must not be in any list.
     fn enter_queue(&mut self, task: u32) {
         let number = self.tasks.get(task).class;
-        // The class's entry in the order of service can only be found by its previous rank.
+        // Read the rank before changing the queue, because it is the key of the class's entry in
+        // `order`.
         let old = self.rank(number);
         let class = self.classes.get_mut(number);
         class.queue.insert(&mut self.tasks, task);
@@ -620,11 +625,11 @@ impl Scheduler {
             .trim(|class| if class == number { 0 } else { u32::MAX });
         self.excluding.remove(&number);
         self.limits.remove_class(self.now, number, &spec);
-        let forgotten = self.categories.release(category);
-        self.children.forget_class(number, forgotten);
+        let removed_category = self.categories.release(category);
+        self.children.forget_class(number, removed_category);
     }
 
-    /// Returns a class's position in the order of service, or `None` if it has no ready task.
+    /// Returns a class's sort key in the scheduling order, or `None` if it has no ready task.
     fn rank(&self, number: u32) -> Option<Rank> {
         let class = self.classes.get(number);
         let first = class.queue.first;
@@ -642,7 +647,8 @@ impl Scheduler {
         })
     }
 
-    /// Moves a class in the order of service after its queue changed; `old` was its rank before.
+    /// Repositions a class in the scheduling order after its queue has changed. `old` is its
+    /// previous rank.
     fn update_rank(&mut self, number: u32, old: Option<Rank>) {
         let new = self.rank(number);
         if new == old {

@@ -1,9 +1,9 @@
 //! An ordered map for sequentially assigned keys, such as task, child and link ids.
 //!
-//! The live keys are close together. The map is a vector of pages with 64 slots each, so a lookup
-//! takes two steps where a tree of a million keys needs five. Empty pages are freed: after ten
-//! million tasks, the map only takes the memory of the remaining tasks, plus eight bytes for each
-//! page between the first and the last.
+//! The map assumes that its keys are close together. It is a vector of pages with 64 slots each, so
+//! a lookup takes two steps where a B-tree with a million keys needs five. Empty pages are freed,
+//! so memory use depends only on the remaining entries, plus eight bytes for each page between the
+//! first and the last.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -34,7 +34,7 @@ pub struct SeqMap<K, V> {
     keys: PhantomData<K>,
 }
 
-/// Slots of one page.
+/// The number of slots in a page.
 const PAGE_SLOTS: u64 = 64;
 
 struct Page<V> {
@@ -52,7 +52,7 @@ impl<V> Page<V> {
 }
 
 impl<K: Numbered, V> SeqMap<K, V> {
-    /// An empty map; allocates nothing.
+    /// Creates an empty map without allocating.
     pub const fn new() -> Self {
         Self {
             pages: VecDeque::new(),
@@ -62,29 +62,24 @@ impl<K: Numbered, V> SeqMap<K, V> {
         }
     }
 
-    /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there is no key.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The value of a key.
     pub fn get(&self, key: &K) -> Option<&V> {
         let (page, slot) = self.locate(*key)?;
         self.pages.get(page)?.as_ref()?.slots[slot].as_ref()
     }
 
-    /// Returns a mutable reference to the value of a key.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let (page, slot) = self.locate(*key)?;
         self.pages.get_mut(page)?.as_mut()?.slots[slot].as_mut()
     }
 
-    /// Whether there is such a key.
     pub fn contains_key(&self, key: &K) -> bool {
         self.get(key).is_some()
     }
@@ -92,13 +87,13 @@ impl<K: Numbered, V> SeqMap<K, V> {
     /// Sets the value of a key; returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let page = self.page(key);
-        let before = page.slots[slot_of(key)].replace(value);
-        page.used += u32::from(before.is_none());
-        self.len += usize::from(before.is_none());
-        before
+        let previous = page.slots[slot_of(key)].replace(value);
+        page.used += u32::from(previous.is_none());
+        self.len += usize::from(previous.is_none());
+        previous
     }
 
-    /// The value of a key, set to the default if there is none.
+    /// Returns the value for `key`, inserting the default if it is missing.
     pub fn or_default(&mut self, key: K) -> &mut V
     where
         V: Default,
@@ -112,30 +107,28 @@ impl<K: Numbered, V> SeqMap<K, V> {
 
     /// Removes a key; returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let (at, slot) = self.locate(*key)?;
-        let place = self.pages.get_mut(at)?;
-        let page = place.as_mut()?;
+        let (index, slot) = self.locate(*key)?;
+        let page_entry = self.pages.get_mut(index)?;
+        let page = page_entry.as_mut()?;
         let value = page.slots[slot].take()?;
         page.used -= 1;
         self.len -= 1;
         if page.used == 0 {
-            *place = None;
+            *page_entry = None;
             self.trim();
         }
         Some(value)
     }
 
-    /// Every key and its value, in order.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (K, &V)> {
         self.pages_in(0..self.pages.len())
     }
 
-    /// Every key, in order.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = K> {
         self.iter().map(|(key, _)| key)
     }
 
-    /// Every value, in the order of the keys.
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)
     }
@@ -146,7 +139,7 @@ impl<K: Numbered, V> SeqMap<K, V> {
         pages.flat_map(|page| page.slots.iter_mut().flatten())
     }
 
-    /// The keys in `range` and their values, in order. Costs O(keys in it + width / 64).
+    /// Iterates over the entries in `range`, in key order. Costs O(entries + range width / 64).
     pub fn range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (K, &V)> {
         let numbers = numbers(range);
         self.pages_in(self.pages_of(&numbers))
@@ -157,13 +150,13 @@ impl<K: Numbered, V> SeqMap<K, V> {
     /// in the range are not scanned.
     pub fn count(&self, range: impl RangeBounds<K>) -> usize {
         let numbers = numbers(range);
-        let count = |at: usize| {
-            let first = (self.base + at as u64) * PAGE_SLOTS;
+        let count = |index: usize| {
+            let first = (self.base + index as u64) * PAGE_SLOTS;
             let is_whole = numbers.contains(&first) && numbers.contains(&(first + PAGE_SLOTS - 1));
-            match &self.pages[at] {
+            match &self.pages[index] {
                 Some(page) if is_whole => page.used as usize,
                 Some(_) => {
-                    let keys = self.pages_in(at..at + 1);
+                    let keys = self.pages_in(index..index + 1);
                     keys.filter(|(key, _)| numbers.contains(&key.number()))
                         .count()
                 }
@@ -173,7 +166,7 @@ impl<K: Numbered, V> SeqMap<K, V> {
         self.pages_of(&numbers).map(count).sum()
     }
 
-    /// The positions of the pages that hold keys with these numbers.
+    /// Returns the indices in `pages` that cover this range of key numbers.
     fn pages_of(&self, numbers: &RangeInclusive<u64>) -> Range<usize> {
         let clamp = |number: u64| {
             let page = (number / PAGE_SLOTS).saturating_sub(self.base);
@@ -187,17 +180,17 @@ impl<K: Numbered, V> SeqMap<K, V> {
 
     fn pages_in(&self, pages: Range<usize>) -> impl DoubleEndedIterator<Item = (K, &V)> {
         let base = self.base;
-        let rows =
-            pages.filter_map(move |at| Some((base + at as u64, self.pages.get(at)?.as_ref()?)));
-        rows.flat_map(|(number, page)| {
+        let allocated_pages =
+            pages.filter_map(move |index| Some((base + index as u64, self.pages.get(index)?.as_ref()?)));
+        allocated_pages.flat_map(|(number, page)| {
             let slots = page.slots.iter().enumerate();
-            slots.filter_map(move |(at, value)| {
-                Some((K::of(number * PAGE_SLOTS + at as u64), value.as_ref()?))
+            slots.filter_map(move |(index, value)| {
+                Some((K::of(number * PAGE_SLOTS + index as u64), value.as_ref()?))
             })
         })
     }
 
-    /// The page and slot of a key, if its page is not before the first.
+    /// Returns a key's page index and slot, or `None` if the key lies before the first page.
     fn locate(&self, key: K) -> Option<(usize, usize)> {
         let page = (key.number() / PAGE_SLOTS).checked_sub(self.base)?;
         Some((usize::try_from(page).ok()?, slot_of(key)))
@@ -213,11 +206,11 @@ impl<K: Numbered, V> SeqMap<K, V> {
             self.pages.push_front(None);
             self.base -= 1;
         }
-        let at = (number - self.base) as usize;
-        if at >= self.pages.len() {
-            self.pages.resize_with(at + 1, || None);
+        let index = (number - self.base) as usize;
+        if index >= self.pages.len() {
+            self.pages.resize_with(index + 1, || None);
         }
-        self.pages[at].get_or_insert_with(Page::empty)
+        self.pages[index].get_or_insert_with(Page::empty)
     }
 
     /// Removes empty pages at both ends.
@@ -344,8 +337,8 @@ mod tests {
             if step % 997 == 0 {
                 same(&map, &model);
                 let (first, last) = (TaskId(step / 4), TaskId(step / 4 + 200));
-                let here = map.range(first..=last);
-                assert!(here.eq(model.range(first..=last).map(|(key, value)| (*key, value))));
+                let in_range = map.range(first..=last);
+                assert!(in_range.eq(model.range(first..=last).map(|(key, value)| (*key, value))));
                 assert_eq!(map.count(first..=last), model.range(first..=last).count());
                 assert_eq!(map.count(first..), model.range(first..).count());
             }

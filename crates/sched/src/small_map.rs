@@ -1,8 +1,8 @@
 //! A sorted map for a few keys, usually one. The first entry is stored inline, without an
 //! allocation.
 //!
-//! Each child of a foreman has several such maps, and so has each worker and host of a simulated
-//! world. With a million of them, every separate allocation is another cache miss for each event.
+//! The scheduler keeps several of these maps per worker, and so does the simulator. With a million
+//! maps, each separate allocation would add a cache miss to every event.
 
 use smallvec::SmallVec;
 
@@ -13,19 +13,17 @@ pub struct SmallMap<K, V> {
 }
 
 impl<K: Ord + Copy, V> SmallMap<K, V> {
-    /// An empty map; allocates nothing.
+    /// Creates an empty map without allocating.
     pub const fn new() -> Self {
         Self {
             entries: SmallVec::new_const(),
         }
     }
 
-    /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is no key.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -35,18 +33,15 @@ impl<K: Ord + Copy, V> SmallMap<K, V> {
         self.entries.binary_search_by_key(&key, |(key, _)| *key)
     }
 
-    /// The value of a key.
     pub fn get(&self, key: K) -> Option<&V> {
-        self.find(key).ok().map(|at| &self.entries[at].1)
+        self.find(key).ok().map(|index| &self.entries[index].1)
     }
 
-    /// Returns a mutable reference to the value of a key.
     pub fn get_mut(&mut self, key: K) -> Option<&mut V> {
-        let at = self.find(key).ok()?;
-        Some(&mut self.entries[at].1)
+        let index = self.find(key).ok()?;
+        Some(&mut self.entries[index].1)
     }
 
-    /// Whether there is such a key.
     pub fn contains_key(&self, key: K) -> bool {
         self.find(key).is_ok()
     }
@@ -54,9 +49,9 @@ impl<K: Ord + Copy, V> SmallMap<K, V> {
     /// Sets the value of a key; returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.find(key) {
-            Ok(at) => Some(std::mem::replace(&mut self.entries[at].1, value)),
-            Err(at) => {
-                self.entries.insert(at, (key, value));
+            Ok(index) => Some(std::mem::replace(&mut self.entries[index].1, value)),
+            Err(index) => {
+                self.entries.insert(index, (key, value));
                 None
             }
         }
@@ -64,25 +59,25 @@ impl<K: Ord + Copy, V> SmallMap<K, V> {
 
     /// Returns the value of a key, inserting the result of `make` if the key is missing.
     pub fn or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
-        let at = self.find(key).unwrap_or_else(|at| {
-            self.entries.insert(at, (key, make()));
-            at
+        let index = self.find(key).unwrap_or_else(|index| {
+            self.entries.insert(index, (key, make()));
+            index
         });
-        &mut self.entries[at].1
+        &mut self.entries[index].1
     }
 
     /// Removes a key; returns its value.
     pub fn remove(&mut self, key: K) -> Option<V> {
-        let at = self.find(key).ok()?;
-        Some(self.entries.remove(at).1)
+        let index = self.find(key).ok()?;
+        Some(self.entries.remove(index).1)
     }
 
-    /// Removes the keys for which `stays` is false.
-    pub fn retain(&mut self, mut stays: impl FnMut(K, &mut V) -> bool) {
-        self.entries.retain(|(key, value)| stays(*key, value));
+    /// Removes the keys for which `keep` is false.
+    pub fn retain(&mut self, mut keep: impl FnMut(K, &mut V) -> bool) {
+        self.entries.retain(|(key, value)| keep(*key, value));
     }
 
-    /// Every key and its value, in order.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (K, &V)> {
         self.entries.iter().map(|(key, value)| (*key, value))
     }
@@ -92,12 +87,10 @@ impl<K: Ord + Copy, V> SmallMap<K, V> {
         self.entries.iter_mut().map(|(key, value)| (*key, value))
     }
 
-    /// Every key, in order.
     pub fn keys(&self) -> impl Iterator<Item = K> {
         self.entries.iter().map(|(key, _)| *key)
     }
 
-    /// Every value, in the order of the keys.
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.entries.iter().map(|(_, value)| value)
     }
@@ -136,8 +129,8 @@ mod tests {
                     assert_eq!(map.get(key), model.get(&key));
                 }
             }
-            let wanted = model.iter().map(|(key, value)| (*key, value));
-            assert!(map.iter().eq(wanted) && map.len() == model.len());
+            let expected = model.iter().map(|(key, value)| (*key, value));
+            assert!(map.iter().eq(expected) && map.len() == model.len());
         }
         map.retain(|key, _| key % 2 == 0);
         assert!(map.keys().all(|key| key % 2 == 0));

@@ -1,5 +1,5 @@
-//! Requests and releases all inputs of a task, as foremen and workers do before it is placed or
-//! run.
+//! Staging: fetches a task's input files into the cache of a foreman or worker, and pins them there
+//! until the task releases them.
 
 use muster_proto::machine::{Output, Urgency};
 use muster_proto::outcome::RunResult;
@@ -60,17 +60,17 @@ impl Cache {
         digests
     }
 
-    /// Marks the snapshot from which an attempt has continued as obsolete, if its result supersedes
-    /// it.
+    /// Marks the checkpoint that an attempt started from for eviction, if the attempt succeeded or
+    /// saved a newer checkpoint.
     pub fn drop_superseded(&mut self, body: &TaskBody, ran: &RunResult) {
         if let Some(previous) = body.checkpoint()
             && (ran.result.is_ok() || ran.checkpoint().is_some())
         {
-            let kept: std::collections::BTreeSet<Digest> =
+            let result_files: std::collections::BTreeSet<Digest> =
                 ran.files().map(|file| file.digest).collect();
             let files = previous.all_files().map(|input| input.file.digest);
             files
-                .filter(|digest| !kept.contains(digest))
+                .filter(|digest| !result_files.contains(digest))
                 .for_each(|digest| self.mark_obsolete(digest));
         }
     }
@@ -82,7 +82,8 @@ impl Cache {
         unpinned.fold(0, |sum, file| sum.saturating_add(file.bytes))
     }
 
-    /// The effect that fetches a file of the index from `link`; none if the index does not have the file.
+    /// Returns the output that fetches a file over `link`, or `None` if the cache has no entry for
+    /// the file.
     pub fn fetch_from<E, C>(&self, link: LinkId, digest: Digest) -> Option<Output<E, C>> {
         Some(Output::Fetch {
             link,
@@ -92,20 +93,20 @@ impl Cache {
         })
     }
 
-    /// Fetches from `link` each file that has no source and is awaited by a task for which `is_own`
-    /// is true.
+    /// Restarts, over the new `link`, the interrupted fetches for tasks that satisfy `uses_link`.
     pub fn resume_fetches<E, C>(
         &mut self,
         link: LinkId,
-        is_own: impl Fn(TaskKey) -> bool,
+        uses_link: impl Fn(TaskKey) -> bool,
         out: &mut Vec<Output<E, C>>,
     ) {
-        for file in self.reconnect(link, is_own) {
+        for file in self.reconnect(link, uses_link) {
             out.extend(self.fetch_from(link, file.digest));
         }
     }
 
-    /// Fetches a stored file again that turned out to be missing or damaged, if it is needed and there is a link.
+    /// Handles a stored file that turned out to be missing or damaged. Fetches it again if it is
+    /// still needed and `link` is set.
     pub fn replace_missing<E, C>(
         &mut self,
         digest: Digest,
@@ -119,11 +120,11 @@ impl Cache {
 }
 
 impl<K: Copy + Ord> Admission<K> {
-    /// Takes the next parked task if its inputs fit. `needed` is the number of bytes that are needed already;
-    /// `missing_of` says how many bytes a task would add.
-    pub fn admit_next(&mut self, needed: u64, missing_of: impl Fn(K) -> u64) -> Option<K> {
+    /// Admits the next task that is waiting for disk space, if its inputs fit. `needed_bytes` is the
+    /// space that admitted tasks use, and `missing_of` returns the bytes that a task would add.
+    pub fn admit_next(&mut self, needed_bytes: u64, missing_of: impl Fn(K) -> u64) -> Option<K> {
         let task = self.first()?;
-        if !self.has_space(needed, missing_of(task)) {
+        if !self.has_space(needed_bytes, missing_of(task)) {
             return None;
         }
         self.unpark(task);

@@ -1,4 +1,5 @@
-//! Describes links for `muster status`. The driver adds what it measures: bytes and round trips.
+//! Builds the link list and the warnings for `muster status`. The IO driver later fills in each
+//! link's byte counts and round-trip time.
 
 use muster_proto::limits::NOTES_PER_SITE_MAX;
 use muster_proto::reason::{HostFailure, NoteKind, OmittedItems};
@@ -8,7 +9,7 @@ use muster_proto::{MasterId, Peer, Role, Time};
 use crate::{ChildRegistry, Scheduler};
 
 impl ChildRegistry {
-    /// Describes the links of the connected children whose role `is_listed`.
+    /// Describes the links to connected workers and foremen whose role passes `is_listed`.
     pub fn link_statuses(
         &self,
         sched: &Scheduler,
@@ -25,11 +26,12 @@ impl ChildRegistry {
         })
     }
 
-    /// Returns notes about children that should be working but are unresponsive or in quarantine.
+    /// Returns notes about workers and foremen that are disconnected, or quarantined after
+    /// failures.
     pub fn notes(&self, now: Time, sched: &Scheduler) -> Vec<NoteKind> {
-        let mut silent = self.disconnected();
-        let named = silent.by_ref().take(NAMED_MAX);
-        let mut notes: Vec<NoteKind> = named
+        let mut disconnected = self.disconnected();
+        let listed = disconnected.by_ref().take(NAMED_MAX);
+        let mut notes: Vec<NoteKind> = listed
             .filter_map(|(child, until)| {
                 Some(NoteKind::ChildSilent {
                     child: self.peer_of(child)?.clone(),
@@ -39,12 +41,12 @@ impl ChildRegistry {
             })
             .collect();
         notes.extend(NoteKind::omitted(
-            silent.count(),
+            disconnected.count(),
             OmittedItems::SilentChildren,
         ));
         let mut quarantined = sched.quarantined();
-        let named = quarantined.by_ref().take(NAMED_MAX);
-        notes.extend(named.filter_map(|quarantine| {
+        let listed = quarantined.by_ref().take(NAMED_MAX);
+        notes.extend(listed.filter_map(|quarantine| {
             Some(NoteKind::Quarantined {
                 child: self.peer_of(quarantine.child)?.clone(),
                 wait: quarantine.until.since(now),
@@ -59,8 +61,8 @@ impl ChildRegistry {
     }
 }
 
-/// Returns notes about the hosts and sites on which tasks fail, for the masters that the reader may
-/// see.
+/// Returns notes about the hosts and sites on which tasks fail. Includes only masters that pass
+/// `is_visible`.
 pub fn host_notes(
     now: Time,
     sched: &Scheduler,
@@ -71,15 +73,15 @@ pub fn host_notes(
         .failing_hosts(now)
         .filter(|(master, _)| is_visible(*master))
     {
-        // The workers of one host share a note.
-        let is_known = failures.iter().any(|known| {
-            (&known.site, &known.host, &known.program)
+        // Deduplicate, so that several workers on one host produce one note.
+        let is_duplicate = failures.iter().any(|existing| {
+            (&existing.site, &existing.host, &existing.program)
                 == (&failure.site, &failure.host, &failure.program)
         });
-        failures.extend((!is_known).then_some(failure));
+        failures.extend((!is_duplicate).then_some(failure));
     }
-    let named = failures.into_iter().take(NAMED_MAX).cloned();
-    named.map(NoteKind::HostFails).collect()
+    let listed = failures.into_iter().take(NAMED_MAX).cloned();
+    listed.map(NoteKind::HostFails).collect()
 }
 
 /// The maximum number of children that notes list by name. Further children are only counted.

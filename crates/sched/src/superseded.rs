@@ -1,11 +1,14 @@
-//! The rule by which masters and foremen treat an attempt that returns after a later one was leased.
+//! Decides what happens when an attempt that was considered lost reappears after its task has been
+//! leased again.
 
 use muster_proto::task::Template;
 
-/// Returns whether an earlier attempt may still continue or deliver the task's result.
+/// Returns whether the earlier attempt may continue, or deliver the task's result, in place of the
+/// later one.
 ///
-/// Attempts in sandboxes are independent. In the user's directory only the latest attempt counts,
-/// because cancelling it could leave the earlier attempt's files half overwritten (W8).
+/// Sandboxed attempts are independent, so either may win. In-place attempts share the user's
+/// directory, so only the latest counts: cancelling it could leave the earlier attempt's files half
+/// overwritten (guarantee W8).
 pub fn may_prefer_earlier_attempt(template: &Template) -> bool {
     template.in_place.is_none()
 }

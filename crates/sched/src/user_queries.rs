@@ -40,7 +40,7 @@ pub struct UserQueries {
 pub struct KnownWorkers {
     /// The workers that are connected directly to this process.
     pub page: WorkerPage,
-    /// The foremen to ask, each with the tasks that are unreachable if it does not reply.
+    /// The foremen to ask, each with the tasks to report as unreachable if it does not reply.
     pub foremen: BTreeMap<LinkId, Vec<TaskId>>,
 }
 
@@ -66,7 +66,7 @@ pub struct SiteReplies {
 /// An answer to a user.
 #[derive(Debug)]
 pub enum UserAnswer {
-    /// The status of the sites below; the caller adds its own.
+    /// The status of the sites below. The caller combines it with its own status.
     Status(SiteReplies),
     /// The frame to send.
     Complete(Frame),
@@ -82,54 +82,55 @@ impl UserQueries {
         out: &mut Vec<Output<E, C>>,
     ) {
         let foremen = children.foreman_links();
-        let asked = self
+        let recipients = self
             .status
             .open(timeout_start(now, children), link, Vec::new(), foremen);
-        out.extend(asked.into_iter().map(|link| send_now(link, Status {})));
+        out.extend(recipients.into_iter().map(|link| send_now(link, Status {})));
     }
 
-    /// Asks the foremen below about a file, for the user at `link`; `own` is what is known here.
+    /// Asks the foremen below about a file, for the user at `link`. `local_answer` is this process's part of
+    /// the answer.
     pub fn ask_about_file<E, C>(
         &mut self,
         now: Time,
         link: LinkId,
         digest: Digest,
-        own: Explanation,
+        local_answer: Explanation,
         children: &ChildRegistry,
         out: &mut Vec<Output<E, C>>,
     ) {
         let foremen = children.foreman_links();
-        let asked = self.files.open(
+        let recipients = self.files.open(
             timeout_start(now, children),
             link,
-            vec![own.into()],
+            vec![local_answer.into()],
             foremen,
         );
         let subject = ExplainSubject::File(digest);
         out.extend(
-            asked
+            recipients
                 .into_iter()
                 .map(|link| send_now(link, Explain { subject })),
         );
     }
 
-    /// Passes a question about workers on to foremen, for the user at `link`.
+    /// Forwards a worker query to the foremen below, for the user at `link`.
     pub fn ask_workers<E, C>(
         &mut self,
         now: Time,
         link: LinkId,
         inspect: Inspect,
-        known: KnownWorkers,
+        workers: KnownWorkers,
         children: &ChildRegistry,
         out: &mut Vec<Output<E, C>>,
     ) {
-        let foremen = known.foremen.keys().copied().collect();
-        let rows = vec![(inspect.ask, known)];
-        let asked = self
+        let foremen = workers.foremen.keys().copied().collect();
+        let rows = vec![(inspect.ask, workers)];
+        let recipients = self
             .workers
             .open(timeout_start(now, children), link, rows, foremen);
         out.extend(
-            asked
+            recipients
                 .into_iter()
                 .map(|link| send_now(link, inspect.clone())),
         );
@@ -155,15 +156,15 @@ impl UserQueries {
     pub fn add_status(&mut self, link: LinkId, reply: StatusReply, children: &ChildRegistry) {
         let child = children.child_at(link);
         if let Some(peer) = child.and_then(|child| children.peer_of(child)) {
-            let own = reply.site(peer.clone());
+            let foreman_site = reply.site(peer.clone());
             let (problems, others): (Vec<_>, Vec<_>) = reply
                 .notes
                 .into_iter()
                 .partition(|note| note.problem().is_some());
             let notes = problems.into_iter().chain(others).take(NOTES_PER_SITE_MAX);
             let notes = notes.map(|note| StatusRow::Note(note.relayed_from(peer)));
-            let below = reply.sites.into_iter().map(StatusRow::Site);
-            let rows = [StatusRow::Site(own)].into_iter().chain(notes).chain(below);
+            let nested_sites = reply.sites.into_iter().map(StatusRow::Site);
+            let rows = [StatusRow::Site(foreman_site)].into_iter().chain(notes).chain(nested_sites);
             let rows = rows.chain(reply.certificates_left.map(StatusRow::CertificatesLeft));
             self.status.add_reply(link, rows);
         }
@@ -179,7 +180,8 @@ impl UserQueries {
         }
     }
 
-    /// Forwards a request for the live output of a task to the child that has the task, or answers that there is none.
+    /// Forwards a request for a task's live output to `child`, or replies with the error if `child`
+    /// is `Err`.
     pub fn read_output<E, C>(
         &mut self,
         link: LinkId,
@@ -202,7 +204,7 @@ impl UserQueries {
         out.push(send_now(link, frame));
     }
 
-    /// Passes a child's reply with live output on to the requester, if the child was asked.
+    /// Forwards a child's live output to the requester. Ignores replies that match no request.
     pub fn forward_output<E, C>(
         &mut self,
         link: LinkId,
@@ -215,7 +217,7 @@ impl UserQueries {
         }
     }
 
-    /// Drops the questions of a lost link, and stops waiting for its replies.
+    /// Drops the queries that came from a lost link, and stops waiting for replies from it.
     pub fn disconnect(&mut self, link: LinkId) {
         self.status.disconnect(link);
         self.files.disconnect(link);
@@ -223,8 +225,8 @@ impl UserQueries {
         self.output_reads.disconnect(link);
     }
 
-    /// Takes the answers that are due, each with the link of the user who asked: all foremen have replied, or the timeout
-    /// has passed.
+    /// Removes the queries that have all their replies or have timed out. Returns each answer with
+    /// the requester's link.
     pub fn take_answers(
         &mut self,
         now: Time,
@@ -233,8 +235,8 @@ impl UserQueries {
         let mut answers = Vec::new();
         for replies in self.status.take_finished(now) {
             let link = replies.requester;
-            let below = summarize_sites(replies, children);
-            answers.push((link, UserAnswer::Status(below)));
+            let summary = summarize_sites(replies, children);
+            answers.push((link, UserAnswer::Status(summary)));
         }
         for replies in self.files.take_finished(now) {
             let missing = notes_of_missing(&replies, children).into_iter();
@@ -243,20 +245,20 @@ impl UserQueries {
             answers.push((replies.requester, UserAnswer::Complete(reply.into())));
         }
         for replies in self.workers.take_finished(now) {
-            let leases = replies.rows.iter().flat_map(|(_, known)| &known.foremen);
-            let silent = leases.filter(|(link, _)| replies.missing.contains(link));
-            let silent = silent.flat_map(|(_, tasks)| tasks);
+            let leases = replies.rows.iter().flat_map(|(_, workers)| &workers.foremen);
+            let unreachable = leases.filter(|(link, _)| replies.missing.contains(link));
+            let unreachable = unreachable.flat_map(|(_, tasks)| tasks);
             let missing = WorkerPage {
                 notes: notes_of_missing(&replies, children)
                     .into_iter()
                     .chain(notes_of_lost(children))
                     .map(Sentence::from)
                     .collect(),
-                tasks_at_sites: silent.map(|task| (*task, Phase::Unreachable)).collect(),
+                tasks_at_sites: unreachable.map(|task| (*task, Phase::Unreachable)).collect(),
                 ..WorkerPage::default()
             };
             let ask = replies.rows.first().map_or(0, |(ask, _)| *ask);
-            let pages = replies.rows.into_iter().map(|(_, known)| known.page);
+            let pages = replies.rows.into_iter().map(|(_, workers)| workers.page);
             let page = WorkerPage::merge([missing].into_iter().chain(pages).collect());
             let answer = Answer::Workers(Box::new(page));
             let reply = InspectReply { ask, answer };
@@ -269,7 +271,7 @@ impl UserQueries {
         answers
     }
 
-    /// Returns the time at which a question is to be answered.
+    /// Returns when the next answer is due.
     pub fn deadline(&self) -> Option<Deadline> {
         let deadlines = [
             self.status.deadline(),
@@ -280,8 +282,8 @@ impl UserQueries {
     }
 }
 
-/// Returns the start time of a query's timeout. A foreman with nested sites gets more time than it
-/// gives those sites, so that it can report which site is unresponsive.
+/// Returns when a query's timeout starts. The start is delayed if a foreman has nested sites, so
+/// that the foreman times out first and can report which site is unresponsive.
 fn timeout_start(now: Time, children: &ChildRegistry) -> Time {
     let mut sites: BTreeMap<LinkId, u64> = BTreeMap::new();
     for (_, link) in children.sites() {
@@ -297,27 +299,27 @@ const NESTED_SITES_MAX: u64 = 4;
 
 fn summarize_sites(replies: Replies<StatusRow>, children: &ChildRegistry) -> SiteReplies {
     let missing = notes_of_missing(&replies, children);
-    let mut below = SiteReplies::default();
+    let mut summary = SiteReplies::default();
     for row in replies.rows {
         match row {
-            StatusRow::Site(site) => below.sites.push(site),
-            StatusRow::Note(note) => below.notes.push(note),
-            StatusRow::CertificatesLeft(left) => {
-                below.certificates_left = Some(
-                    below
+            StatusRow::Site(site) => summary.sites.push(site),
+            StatusRow::Note(note) => summary.notes.push(note),
+            StatusRow::CertificatesLeft(time_left) => {
+                summary.certificates_left = Some(
+                    summary
                         .certificates_left
-                        .map_or(left, |known| known.min(left)),
+                        .map_or(time_left, |earliest| earliest.min(time_left)),
                 );
             }
         }
     }
-    let more = below.notes.len().saturating_sub(NOTES_MAX);
-    below.notes.truncate(NOTES_MAX);
-    let omitted = NoteKind::omitted(more, OmittedItems::SiteNotes);
-    below
+    let excess = summary.notes.len().saturating_sub(NOTES_MAX);
+    summary.notes.truncate(NOTES_MAX);
+    let omitted = NoteKind::omitted(excess, OmittedItems::SiteNotes);
+    summary
         .notes
         .extend(omitted.into_iter().chain(missing).map(Sentence::from));
-    below
+    summary
 }
 
 fn output_reply(
@@ -328,7 +330,7 @@ fn output_reply(
     (requester.link, ReadOutputReply { ask, seen }.into())
 }
 
-/// Names the foremen whose links are lost while their tasks may still run.
+/// Returns notes about disconnected foremen, whose tasks may still be running.
 fn notes_of_lost(children: &ChildRegistry) -> impl Iterator<Item = NoteKind> {
     let lost = children
         .disconnected()
@@ -341,7 +343,7 @@ fn notes_of_lost(children: &ChildRegistry) -> impl Iterator<Item = NoteKind> {
     })
 }
 
-/// Names the foremen that have not replied.
+/// Returns notes about the foremen that have not replied.
 fn notes_of_missing<T>(replies: &Replies<T>, children: &ChildRegistry) -> Vec<NoteKind> {
     let count = replies.missing.len() + replies.skipped;
     let mut notes: Vec<NoteKind> = (replies.missing.iter())

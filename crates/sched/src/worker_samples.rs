@@ -1,5 +1,5 @@
-//! Samples of the resources that recent pool workers offered. Pools use them to learn their batch
-//! system's defaults.
+//! Remembers the resources that recently started workers turned out to have. A pool, which starts
+//! workers as batch jobs, uses these samples to learn its batch system's defaults.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,8 @@ struct Sample {
 }
 
 impl WorkerSamples {
-    /// Records the offer of the child at `link`, if the child is the first worker of a pool's job.
+    /// Records the resources that the peer at `link` offers, if it is the first worker from a
+    /// pool's job.
     pub fn add(
         &mut self,
         link: LinkId,
@@ -39,7 +40,7 @@ impl WorkerSamples {
         let job = job_of_worker(&peer.name);
         if peer.role != Role::Worker
             || pool_of_worker(job).is_none()
-            || self.0.iter().any(|known| known.job == job)
+            || self.0.iter().any(|sample| sample.job == job)
         {
             return;
         }
@@ -77,13 +78,14 @@ impl WorkerSamples {
         });
     }
 
-    /// Returns each job with the limits of its worker.
+    /// Refreshes the samples from the scheduler, and returns each job's name with its worker's
+    /// limits.
     pub fn collect(&mut self, sched: &Scheduler) -> Vec<(String, WorkerLimits)> {
-        let complete = |sample: &mut Sample| {
+        let refresh = |sample: &mut Sample| {
             sched.complete_limits(sample.worker, &mut sample.limits);
             (sample.job.clone(), sample.limits.clone())
         };
-        self.0.iter_mut().map(complete).collect()
+        self.0.iter_mut().map(refresh).collect()
     }
 }
 

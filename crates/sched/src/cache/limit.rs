@@ -1,10 +1,11 @@
-//! The size limit of a cache: the minimum of the configured limit, the disk's limit and the quota
-//! (X11).
+//! Computes a cache's size limit: the minimum of the configured limit, a limit based on free disk
+//! space, and a limit inferred from quota errors. This keeps the cache from filling the disk
+//! (guarantee X11).
 
 use muster_proto::space::DiskSpace;
 use muster_proto::{Span, Time};
 
-/// The limits of one cache, in bytes of whole disk blocks.
+/// One cache's limits, in bytes. File sizes are rounded up to whole disk blocks.
 #[derive(Debug)]
 pub(super) struct CacheLimit {
     pub configured: u64,
@@ -31,7 +32,7 @@ impl CacheLimit {
         }
     }
 
-    /// Notes the size of the cache before an eviction.
+    /// Updates the peak size. Called before each eviction.
     pub fn note_size(&mut self, stored: u64) {
         self.peak = self.peak.max(stored);
     }
@@ -40,8 +41,8 @@ impl CacheLimit {
     pub fn set_space(&mut self, now: Time, space: DiskSpace, stored: u64) {
         let peak = std::mem::replace(&mut self.peak, stored).max(stored);
         (self.space, self.of_disk) = (space, space.cache_limit(stored));
-        // Leave half of the quota to the user's other files. If more data has fitted since, the
-        // limit can rise.
+        // The quota's size is unknown, so estimate it as the cache's peak size, and leave half of
+        // that to the user's other files. Raise the limit if a larger peak has fitted since.
         self.of_quota = if space.was_over_quota {
             Some((peak / 2, now + QUOTA_REMEMBERED))
         } else {
@@ -51,7 +52,7 @@ impl CacheLimit {
         };
     }
 
-    /// Returns the limit of the disk and its quota.
+    /// Returns the smaller of the disk limit and the quota limit.
     pub fn room(&self) -> u64 {
         self.of_quota
             .map_or(self.of_disk, |(bytes, _)| bytes.min(self.of_disk))
@@ -73,21 +74,21 @@ mod tests {
 
     #[test]
     fn x11_a_cache_keeps_to_half_of_what_has_exceeded_a_quota_for_a_day() {
-        let (mut limit, plenty) = (CacheLimit::new(5_000), DiskSpace::UNKNOWN);
+        let (mut limit, unlimited_disk) = (CacheLimit::new(5_000), DiskSpace::UNKNOWN);
         limit.note_size(800);
 
         limit.set_space(
             Time(0),
             DiskSpace {
                 was_over_quota: true,
-                ..plenty
+                ..unlimited_disk
             },
             0,
         );
-        limit.set_space(Time(1), plenty, 400);
+        limit.set_space(Time(1), unlimited_disk, 400);
         assert_eq!(limit.bytes_max(), 400);
 
-        limit.set_space(Time(0) + QUOTA_REMEMBERED, plenty, 400);
+        limit.set_space(Time(0) + QUOTA_REMEMBERED, unlimited_disk, 400);
         assert_eq!(limit.bytes_max(), 5_000);
     }
 }

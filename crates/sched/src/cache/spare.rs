@@ -1,12 +1,15 @@
-//! The space and the link capacity that a cache can spare for the inputs of reserves.
+//! Decides whether a cache has spare space and bandwidth to prefetch inputs for a reserve: waiting
+//! tasks that a site may start while its master is unreachable.
+//!
+//! A file is pinned while something needs it. An idle file is one that may be evicted.
 
 use muster_proto::Digest;
 
 use super::{Cache, OBSOLETE};
 
 impl Cache {
-    /// Returns the size up to which reserves may fill the cache. The rest is left for results and
-    /// for files that were used recently.
+    /// Returns how much of the cache reserves may fill: three quarters. The rest is left for
+    /// results and recently used files.
     pub fn reserve_bytes_max(&self) -> u64 {
         self.limit.bytes_max() / 4 * 3
     }

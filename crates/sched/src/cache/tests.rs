@@ -1,4 +1,4 @@
-//! Tests of the index of a content store.
+//! Tests for the file cache's index: fetching, pinning, retention and eviction.
 
 use super::*;
 use muster_proto::{MasterId, TaskId};
@@ -105,10 +105,10 @@ fn a_damaged_file_is_fetched_again_only_while_it_is_needed() {
         cache.request(task(2), file(2), Some(LINK)),
         InputState::ToFetch
     );
-    let told = FetchCompletion::Stored(vec![task(2)]);
+    let expected = FetchCompletion::Stored(vec![task(2)]);
     assert_eq!(
         cache.finish_fetch(LINK, file(1).digest, FetchResult::Stored),
-        told
+        expected
     );
     cache.check();
     cache.release(task(1), file(1).digest);

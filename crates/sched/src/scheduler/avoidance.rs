@@ -1,7 +1,8 @@
-//! Limits how long a task avoids a child.
+//! Limits how long a task avoids a child (worker or foreman).
 //!
-//! A task that was lost or failed on a child prefers a different child. A site has other workers,
-//! so the task avoids a site only briefly instead of waiting while the site has free slots (S1).
+//! A task that was lost or failed on a child prefers a different child. A foreman's site has other
+//! workers, so the task avoids it only briefly. Otherwise the task could wait while that site has
+//! free slots, which guarantee S1 forbids.
 
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::Loss;
@@ -11,15 +12,15 @@ use super::task_table::SchedulingState;
 use super::{ChildId, Scheduler};
 
 impl Scheduler {
-    /// Limits the time for which a queued task avoids `child`, if that is a foreman.
+    /// Makes a queued task's avoidance of `child` expire, if `child` is a foreman.
     pub(super) fn limit_avoidance(&mut self, key: TaskKey, child: ChildId) {
         if self.is_foreman(child) && self.children.placeable() > 1 {
             self.avoiding.push_back((self.now + AVOIDED_MAX, key));
         }
     }
 
-    /// Limits the time for which a task avoids a worker that caused its loss. The worker's
-    /// quarantine keeps all tasks away anyway.
+    /// Makes a task's avoidance expire if a host fault or a full disk caused the loss. The worker
+    /// is quarantined in those cases, which keeps tasks away from it anyway.
     pub(super) fn limit_avoidance_after(&mut self, key: TaskKey, loss: Loss) {
         if matches!(loss, Loss::HostFault | Loss::DiskFull) && self.children.placeable() > 1 {
             self.avoiding.push_back((self.now + AVOIDED_MAX, key));
@@ -40,7 +41,7 @@ impl Scheduler {
         }
     }
 
-    /// Returns the time at which the next task may go to the site that it avoids.
+    /// Returns when the next avoidance expires, if any task is queued.
     pub(super) fn avoidance_deadline(&self) -> Option<Deadline> {
         let first = self.avoiding.front().filter(|_| self.counts.ready > 0);
         first.map(|(at, _)| Deadline {

@@ -1,5 +1,7 @@
-//! Keeps tasks away from children whose release cannot run them correctly, or that they exclude by
-//! name.
+//! Keeps tasks off a child (worker or foreman) if its release lacks a capability that they need, or
+//! if their `--exclude` list names it.
+//!
+//! Exclusions are tracked per class, a group of tasks with equal requirements.
 
 use muster_proto::Capabilities;
 
@@ -24,21 +26,21 @@ impl Scheduler {
         })
     }
 
-    /// Excludes a child from the classes that need a capability it lacks. O(1) for a child of this
-    /// release.
+    /// Excludes a child from the classes that need a capability it lacks. O(1) if it has all
+    /// capabilities.
     pub(super) fn exclude_unsupported(&mut self, child: u32) {
         let child = self.children.get_mut(child);
         if !child.capabilities.contains(Capabilities::ALL) {
-            let has = child.capabilities;
+            let supported = child.capabilities;
             let unsupported = self
                 .classes
                 .iter()
-                .filter(|(_, class)| !has.contains(class.needs));
+                .filter(|(_, class)| !supported.contains(class.needs));
             child.excluded.extend(unsupported.map(|(number, _)| number));
         }
     }
 
-    /// Excludes a child from the classes that name it.
+    /// Excludes a child from the classes whose `--exclude` list names it.
     pub(super) fn exclude_by_name(&mut self, child: u32) {
         let child = self.children.get_mut(child);
         for class in &self.excluding {
@@ -48,7 +50,8 @@ impl Scheduler {
         }
     }
 
-    /// Excludes the children that a new class names. O(children) if it names any.
+    /// Excludes the children on a new class's `--exclude` list. O(children) unless the list is
+    /// empty.
     pub(super) fn apply_excluded_names(&mut self, class: u32) {
         let names = &self.classes.get(class).spec.excluded;
         if names.is_empty() {
@@ -65,16 +68,16 @@ impl Scheduler {
 
     /// Adds required capabilities to a class. O(children) if any capability is new.
     pub(super) fn add_needs(&mut self, class: u32, needs: Capabilities) {
-        let known = &mut self.classes.get_mut(class).needs;
-        if known.contains(needs) {
+        let current_needs = &mut self.classes.get_mut(class).needs;
+        if current_needs.contains(needs) {
             return;
         }
-        *known = *known | needs;
-        let lacking = self
+        *current_needs = *current_needs | needs;
+        let incapable_children = self
             .children
             .iter()
             .filter(|child| !child.capabilities.contains(needs));
-        for child in lacking.map(|child| child.id).collect::<Vec<_>>() {
+        for child in incapable_children.map(|child| child.id).collect::<Vec<_>>() {
             if let Some(number) = self.children.find(child) {
                 self.children.get_mut(number).excluded.insert(class);
             }

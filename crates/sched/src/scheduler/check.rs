@@ -1,4 +1,7 @@
 //! Checks the scheduler's invariants, for tests and the simulator.
+//!
+//! A class is a queue of tasks with equal requirements. It is parked while no child can run it. A
+//! watched attempt is one that is monitored as a possible straggler.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +9,7 @@ use super::task_table::SchedulingState;
 use super::{ChildKind, Scheduler};
 
 impl Scheduler {
-    /// Checks the invariants. Costs O(everything).
+    /// Checks the invariants by walking the scheduler's entire state.
     ///
     /// # Panics
     /// Panics if an invariant is violated. The message states the invariant.
@@ -15,9 +18,9 @@ impl Scheduler {
         self.children.check();
         self.check_queues();
         self.check_leases();
-        let known = self.counts.ready + self.counts.leased;
+        let task_count = self.counts.ready + self.counts.leased;
         assert_eq!(
-            known,
+            task_count,
             self.tasks.len() as u64,
             "every task is ready or leased, not both"
         );
@@ -25,17 +28,17 @@ impl Scheduler {
 
     fn check_queues(&self) {
         let mut ready = 0;
-        let mut ranks = 0;
+        let mut ranked_classes = 0;
         for (number, class) in self.classes.iter() {
-            let mut last = 0;
+            let mut last_position = 0;
             for task in self.tasks.iter(&class.queue) {
                 let task = self.tasks.get(task);
                 assert_eq!(task.class, number, "a task waits in the queue of its class");
                 let SchedulingState::Ready { position, .. } = task.state else {
                     panic!("only ready tasks wait")
                 };
-                assert!(position >= last, "a queue is sorted");
-                last = position;
+                assert!(position >= last_position, "a queue is sorted");
+                last_position = position;
                 ready += 1;
             }
             if let Some(rank) = self.rank(number) {
@@ -48,7 +51,7 @@ impl Scheduler {
                     !self.order.parked().contains(&number),
                     "a class is placed unless it is parked"
                 );
-                ranks += 1;
+                ranked_classes += 1;
             }
             let watched = class.watched.values().flatten().count();
             assert_eq!(
@@ -66,7 +69,7 @@ impl Scheduler {
         }
         assert_eq!(ready, self.counts.ready, "ready tasks are counted");
         assert_eq!(
-            ranks,
+            ranked_classes,
             self.order.all().len(),
             "only classes with ready tasks are served"
         );
@@ -75,7 +78,7 @@ impl Scheduler {
     fn check_leases(&self) {
         let mut leased: BTreeMap<u32, u32> = BTreeMap::new();
         for child in self.children.iter() {
-            let mut here: BTreeMap<u32, u32> = BTreeMap::new();
+            let mut child_leases: BTreeMap<u32, u32> = BTreeMap::new();
             for task in self.tasks.iter(&child.leases) {
                 let task = self.tasks.get(task);
                 assert_eq!(
@@ -83,15 +86,15 @@ impl Scheduler {
                     Some(child.number),
                     "a lease knows its child"
                 );
-                *here.entry(task.class).or_default() += 1;
+                *child_leases.entry(task.class).or_default() += 1;
                 *leased.entry(task.class).or_default() += 1;
             }
             assert_eq!(
-                here.values().sum::<u32>(),
+                child_leases.values().sum::<u32>(),
                 child.leases.length,
                 "a child's leases are counted"
             );
-            child.check(&self.classes, &here);
+            child.check(&self.classes, &child_leases);
             assert_eq!(
                 self.quarantined()
                     .any(|quarantine| quarantine.child == child.id),

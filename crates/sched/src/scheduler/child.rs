@@ -1,4 +1,8 @@
-//! A child as the scheduler sees it: its slots, and which of its leases run.
+//! The scheduler's model of one child (worker or foreman): its slots, and which of its leases are
+//! running.
+//!
+//! A shape is one worker's cores, memory, disk and GPUs. A class is a group of tasks with equal
+//! requirements.
 //!
 //! Every lease is either **running** or **prefetched**. The running leases are the ones that the
 //! child can run concurrently: each class is limited to the number of tasks that fit the child's
@@ -27,7 +31,7 @@ use super::run_times::RunTimes;
 use super::task_table::TaskList;
 use crate::small_map::SmallMap;
 
-/// The number that a parent gives a child; the same peer keeps it across reconnects.
+/// A parent's id for a child. The same peer keeps its id across reconnects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChildId(pub u32);
 
@@ -50,8 +54,8 @@ impl ChildKind {
         }
     }
 
-    /// Returns the number of files that are remembered for a child of this kind. A foreman has the
-    /// files of its whole site.
+    /// Returns how many cached files the scheduler remembers for this kind of child. A foreman gets
+    /// more, because it caches the files for its whole site.
     pub(super) fn files_max(self) -> usize {
         match self {
             ChildKind::Worker => 4_096,
@@ -89,8 +93,9 @@ impl ClassLeases {
     /// Updates the overhead when a lease ends. If the lease is the probe and ran for `wall`, the
     /// rest of its elapsed time is a new sample.
     ///
-    /// There are no probes while prefetching keeps all slots busy. Long tasks are prefetched only
-    /// to hide the overhead, so the estimate shrinks with each long task until a slot becomes idle.
+    /// No probe can start while prefetching keeps all slots busy, so an overestimate would never be
+    /// corrected. The estimate therefore decays with each long task, until a slot becomes idle and
+    /// a new probe starts. Long tasks are prefetched only to hide the overhead.
     pub fn end_probe(&mut self, task: u32, now: Time, wall: Option<Span>) {
         if let Some((_, since)) = self.probe.take_if(|(probe, _)| *probe == task)
             && let Some(wall) = wall
@@ -131,14 +136,14 @@ pub(super) struct Child {
     pub id: ChildId,
     pub kind: ChildKind,
     pub site: String,
-    /// The number of the site in `estimates`.
+    /// The site's index in `Scheduler::estimates`.
     pub site_number: u32,
     pub host: String,
     /// Identifies the host. Workers with the same id have the same programs.
     pub host_id: u64,
     /// The evidence about whether each class works on this child.
     pub host_records: SmallMap<u32, HostRecord>,
-    /// What a foreman has reported on its present link.
+    /// A foreman's latest backlog report on its current link.
     pub report: Option<Box<SiteReport>>,
     /// The name of the child's process.
     pub name: String,
@@ -160,7 +165,7 @@ pub(super) struct Child {
     pub core_slots: u32,
     /// The sum of the shapes.
     total: ResourceSum,
-    /// The sum of the running leases.
+    /// The resources that the running leases occupy.
     used: Occupancy,
     /// The workers among `shapes` that have counted resources.
     pub counted_workers: Vec<(CountedWorker, u32)>,
@@ -178,8 +183,8 @@ pub(super) struct Child {
     /// Run times at this child, by category.
     pub run_times: SmallMap<u32, RunTimes>,
     pub files: AssumedFiles,
-    /// For a foreman, the largest input of each task that has ended there and has not been replaced
-    /// yet.
+    /// For a foreman: the largest input of each task that has ended there and whose slot has not
+    /// been refilled yet.
     pub files_of_ended: VecDeque<u64>,
     /// Classes that the child cannot run regardless of its shapes, because it has refused them,
     /// they exclude it by name, or they fail there.
@@ -237,7 +242,7 @@ impl Child {
         !self.is_paused && !self.health.is_quarantined() && !self.shapes.is_empty()
     }
 
-    /// Sets the host of a worker by its site, the name of its host, and its search paths.
+    /// Derives a worker's `host_id` from its site, host name and search paths.
     pub fn identify_host(&mut self, search_paths: u64) {
         if self.kind == ChildKind::Worker {
             let host = (&self.site, &self.host, search_paths);
@@ -271,7 +276,8 @@ impl Child {
         self.by_class.get(class).map_or(0, |leases| leases.running)
     }
 
-    /// The slots and leases of a class.
+    /// Returns a class's entry, creating it if necessary. Drops unused entries if too many are
+    /// cached.
     pub fn class_leases(&mut self, class: u32, request: &Request) -> &mut ClassLeases {
         if self.by_class.len() >= CLASSES_CACHED_MAX + self.leases.length as usize
             && !self.by_class.contains_key(class)
@@ -286,7 +292,8 @@ impl Child {
         })
     }
 
-    /// Ends the measurement of the overhead, if `task` is its probe. `wall` is its run time if it has run.
+    /// Passes the end of a lease to a foreman's overhead estimate. `wall` is the task's run time,
+    /// if it ran.
     pub fn end_probe(&mut self, class: u32, task: u32, now: Time, wall: Option<Span>) {
         if self.kind == ChildKind::Foreman
             && let Some(leases) = self.by_class.get_mut(class)
@@ -323,9 +330,10 @@ impl Child {
     /// A worker with several masters prefetches little, because prefetched tasks would delay the
     /// tasks of a master that is below its fair share.
     ///
-    /// Work that lasts less than a few round trips is not divided among children, because that
-    /// would cost more than it gains. A large prefetch is refilled when half of it is used up, not
-    /// one task at a time, so that short tasks are sent in batches.
+    /// A child may always prefetch a few round trips of work regardless of `share`, because
+    /// dividing so little work among children would cost more than it gains. A large prefetch is
+    /// refilled when half of it is used up, not one task at a time, so that short tasks are sent in
+    /// batches.
     pub fn may_prefetch(
         &mut self,
         class: u32,
@@ -342,24 +350,25 @@ impl Child {
         let slots = u64::from(leases.slots);
         let other_classes = Span((all_ns - leases.prefetched_ns) / 1_000);
         let tasks_in = |span: Span, mean: Span| slots.saturating_mul(span.0) / mean.0.max(1);
-        let hiding = leases.tasks_in_overhead(mean);
-        // Later tasks may take longer than the measured tasks, which may have done nothing. Half of
-        // the prefetched tasks are used before a refill.
-        let unshared = tasks_in(UNSHARED_SPAN, mean.max(RUN_TIME_MIN)) + 2 * hiding;
-        let most = if has_several_masters && self.kind == ChildKind::Worker {
+        let overhead_tasks = leases.tasks_in_overhead(mean);
+        // Assume at least `RUN_TIME_MIN` per task, because the measured tasks may have done
+        // nothing. Double the tasks that cover the overhead, because half of them are used up
+        // before a refill.
+        let min_share = tasks_in(UNSHARED_SPAN, mean.max(RUN_TIME_MIN)) + 2 * overhead_tasks;
+        let window = if has_several_masters && self.kind == ChildKind::Worker {
             SHARED_PREFETCH_MAX
         } else {
             PREFETCH_MAX
         };
-        let limit = tasks_in(most - other_classes, mean)
-            .saturating_add(hiding.min(slots))
+        let limit = tasks_in(window - other_classes, mean)
+            .saturating_add(overhead_tasks.min(slots))
             .min(slots * u64::from(PREFETCH_PER_SLOT_MAX))
-            .min(share.max(unshared));
+            .min(share.max(min_share));
         let prefetched = u64::from(leases.prefetched);
         let refill_at = if limit < BATCHED_FROM {
             limit
         } else {
-            (limit / 2).max(hiding)
+            (limit / 2).max(overhead_tasks)
         };
         let leases = self.class_leases(class, request);
         leases.is_prefetching =
@@ -390,7 +399,7 @@ impl Child {
         self.prefetched += 1;
         self.prefetched_ns += busy_ns;
         if self.next_classes.len() > 2 * self.prefetched as usize + NEXT_CLASSES_MIN {
-            // Stale entries accumulate only when leases are recalled.
+            // Drop the entries once most are stale. This only happens when leases are recalled.
             self.next_classes.clear();
         }
         self.next_classes.push_back(class);
@@ -420,7 +429,7 @@ impl Child {
             .copied()
             .filter(|(_, count)| *count > 0)
             .collect();
-        // A foreman may have other workers now.
+        // Clear the exclusions, because a foreman may have different workers now.
         self.excluded.clear();
         (self.host_records.iter_mut()).for_each(|(_, record)| record.end_exclusion());
         self.core_slots = self.slots(&Resources::cores(1).into());
@@ -476,10 +485,10 @@ impl Child {
     /// Returns the position of the child's host or site in `preferred`, or `usize::MAX` if neither
     /// is listed.
     pub fn preference(&self, preferred: &[String]) -> usize {
-        let is_here = |name: &String| {
+        let matches_child = |name: &String| {
             *name == self.host || *name == self.site || self.sites_below.contains(name)
         };
-        preferred.iter().position(is_here).unwrap_or(usize::MAX)
+        preferred.iter().position(matches_child).unwrap_or(usize::MAX)
     }
 
     /// Notes the largest input of a task that has ended.
@@ -492,7 +501,7 @@ impl Child {
         }
     }
 
-    /// Cores that no running lease asks for, in thousandths.
+    /// Returns the cores that no running lease occupies, in thousandths.
     pub fn free_cores_milli(&self) -> u64 {
         self.total.cores_milli - self.used.sum.cores_milli
     }
@@ -562,11 +571,11 @@ impl Child {
         while self.prefetched > 0
             && let Some(class) = self.next_classes.pop_front()
         {
-            let waits = self
+            let has_prefetched = self
                 .by_class
                 .get(class)
                 .is_some_and(|leases| leases.prefetched > 0);
-            if waits && !self.start_one(class, classes) {
+            if has_prefetched && !self.start_one(class, classes) {
                 self.next_classes.push_front(class);
                 break;
             }
@@ -581,7 +590,7 @@ impl Child {
             .filter(|(_, leases)| leases.prefetched > 0)
             .map(|(class, _)| class)
             .collect();
-        // Later leases may fit even if the next lease does not.
+        // Try every class, because later leases may fit even if the next lease does not.
         for class in with_prefetched {
             while self.start_one(class, classes) {}
         }
@@ -603,7 +612,7 @@ impl Child {
         }
     }
 
-    /// Checks the counts against the leases, which are given by class.
+    /// Checks the counters against `leased`, the actual number of leases in each class.
     pub fn check(&self, classes: &ClassTable, leased: &BTreeMap<u32, u32>) {
         let mut used = ResourceSum::default();
         let (mut prefetched, mut prefetched_ns) = (0, 0);
@@ -646,30 +655,30 @@ impl Child {
             "prefetched leases are counted"
         );
         assert_eq!(used, self.used.sum, "running leases are counted");
-        let shapes_hold = self
+        let fits_total = self
             .used
             .sum
             .leaves_room_for(&self.total, &Request::default());
-        assert!(shapes_hold, "running leases fit the shapes together");
+        assert!(fits_total, "running leases fit the shapes together");
     }
 }
 
 /// Returns the number of tasks with this request that fit the workers, counting each worker
 /// separately.
 fn slots(shapes: &[(Resources, u32)], counted: &[(CountedWorker, u32)], request: &Request) -> u32 {
-    let each = shapes
+    let slot_counts = shapes
         .iter()
         .map(|(shape, count)| request.times_in_shape(shape).saturating_mul(*count));
-    let by_shapes = each.fold(0, u32::saturating_add);
+    let by_shapes = slot_counts.fold(0, u32::saturating_add);
     if request.counted.is_empty() {
         return by_shapes;
     }
-    let each = counted.iter().map(|(worker, count)| {
+    let slot_counts = counted.iter().map(|(worker, count)| {
         request
             .times_in(&worker.shape, &worker.counted)
             .saturating_mul(*count)
     });
-    by_shapes.min(each.fold(0, u32::saturating_add))
+    by_shapes.min(slot_counts.fold(0, u32::saturating_add))
 }
 
 /// The most recent files that a child probably has, because tasks that need them were placed there.
@@ -702,9 +711,9 @@ impl AssumedFiles {
         }
     }
 
-    /// Returns the digest prefixes of up to `most` files, newest first.
-    pub fn latest(&self, most: usize) -> impl Iterator<Item = u64> {
-        self.by_age.iter().rev().take(most).copied()
+    /// Returns the digest prefixes of up to `limit` files, newest first.
+    pub fn latest(&self, limit: usize) -> impl Iterator<Item = u64> {
+        self.by_age.iter().rev().take(limit).copied()
     }
 
     /// Returns the number of bytes of `files` that the child probably has.

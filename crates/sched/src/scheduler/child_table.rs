@@ -1,4 +1,8 @@
-//! The table of children, indexed by number and by id, with a log of their changes.
+//! The scheduler's table of children (workers and foremen). A child's number is its index in the
+//! table.
+//!
+//! A change log lets each class (a queue of tasks with equal requirements) re-examine only the
+//! children that changed since it last looked for a free slot.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::num::NonZeroU32;
@@ -21,26 +25,26 @@ pub(super) struct ChildTable {
     by_id: SeqMap<ChildId, u32>,
     last_joined: Option<NonZeroU32>,
     placeable: u64,
-    /// The changes in order, each with its child's number. A class reads the changes made since its
-    /// last search.
+    /// The change log, as pairs of a sequence number and a child's number.
     ///
     /// A change is skipped if a later change of the same child supersedes it. Superseded changes
     /// are dropped once they are the majority.
     changes: VecDeque<(u64, u32)>,
     last_change: u64,
-    /// The last change that any class has read; a child that changed later need not be logged again.
+    /// The last change that any class has read. A child with a later entry need not be logged
+    /// again, because every class will still see that entry.
     last_read: u64,
     /// The children whose eligibility for classes may have changed.
     reshaped: BTreeSet<u32>,
 }
 
 impl ChildTable {
-    /// The number of a child.
+    /// Returns the number for a child's id.
     pub fn find(&self, id: ChildId) -> Option<u32> {
         self.by_id.get(&id).copied()
     }
 
-    /// Returns the next unused position in the order of joining.
+    /// Returns the next sequence number in join order.
     pub fn next_joined(&mut self) -> NonZeroU32 {
         let next = self
             .last_joined
@@ -49,7 +53,7 @@ impl ChildTable {
         next
     }
 
-    /// Adds a child that is not known; it offers nothing yet.
+    /// Adds a new child with no resources, and returns its number.
     pub fn insert(&mut self, id: ChildId, kind: ChildKind, site: &str, host: &str) -> u32 {
         let number = self.free.pop().unwrap_or(self.children.len() as u32);
         if number as usize == self.children.len() {
@@ -65,7 +69,7 @@ impl ChildTable {
         number
     }
 
-    /// Removes a child that holds nothing.
+    /// Removes a child. It must have no leases.
     pub fn remove(&mut self, number: u32) {
         let Some(child) = self.children[number as usize].take() else {
             return;
@@ -76,13 +80,13 @@ impl ChildTable {
         self.free.push(number);
     }
 
-    /// Applies a change that may decide whether the child is placeable.
+    /// Modifies a child, logs the change, and updates the count of placeable children.
     pub fn change(&mut self, number: u32, change: impl FnOnce(&mut Child)) {
         let child = self.get_mut(number);
-        let before = child.is_placeable();
+        let was_placeable = child.is_placeable();
         change(child);
-        let after = child.is_placeable();
-        self.placeable = self.placeable + u64::from(after) - u64::from(before);
+        let is_placeable = child.is_placeable();
+        self.placeable = self.placeable + u64::from(is_placeable) - u64::from(was_placeable);
         self.reshaped.insert(number);
         self.mark_changed(number);
     }
@@ -122,16 +126,16 @@ impl ChildTable {
         self.last_change
     }
 
-    /// Reads the log: the children that changed after the change numbered `seen`.
+    /// Returns the children that changed after sequence number `seen`, and marks the log as read.
     pub fn changed_since(&mut self, seen: u64) -> impl Iterator<Item = ChildRef> {
         self.last_read = self.last_change;
         // Scan from the end, where the new changes are, because a binary search would touch memory
         // unnecessarily.
-        let latest = self.changes.iter().rev();
-        let new = latest.take_while(|(change, _)| *change > seen).count();
-        let changes = self.changes.range(self.changes.len() - new..).copied();
-        let last = changes.filter(|&(change, number)| is_latest(&self.children, change, number));
-        last.map(|(_, number)| ChildRef {
+        let newest_first = self.changes.iter().rev();
+        let unseen_count = newest_first.take_while(|(change, _)| *change > seen).count();
+        let changes = self.changes.range(self.changes.len() - unseen_count..).copied();
+        let current = changes.filter(|&(change, number)| is_latest(&self.children, change, number));
+        current.map(|(_, number)| ChildRef {
             joined: self.get(number).joined,
             number,
         })
@@ -162,19 +166,19 @@ impl ChildTable {
         }
     }
 
-    /// The child that a reference was made for, unless it has left.
+    /// Resolves a reference. Returns `None` if the child has left.
     pub fn resolve(&mut self, child: ChildRef) -> Option<&mut Child> {
         self.children[child.number as usize]
             .as_mut()
-            .filter(|known| known.joined == child.joined)
+            .filter(|occupant| occupant.joined == child.joined)
     }
 
-    /// The number of every child, in order of ids.
+    /// Returns every child's number, ordered by id.
     pub fn numbers(&self) -> Vec<u32> {
         self.by_id.values().copied().collect()
     }
 
-    /// Every child, in order of ids.
+    /// Iterates over the children, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = &Child> {
         self.by_id.values().map(|number| self.get(*number))
     }
@@ -210,11 +214,11 @@ impl ChildTable {
     }
 }
 
-/// Whether a change is the latest of a child that is still known.
+/// Returns whether a log entry is its child's latest, and the child is still in the table.
 fn is_latest(children: &[Option<Child>], change: u64, number: u32) -> bool {
     let child = children[number as usize].as_ref();
     child.is_some_and(|child| child.changed == change)
 }
 
-/// The number of superseded changes that the log may always keep.
+/// Slack in the change log's length before superseded entries are dropped.
 const CHANGES_MIN: usize = 64;

@@ -1,4 +1,7 @@
-//! Classes: tasks with equal requirements wait in one queue, however many there are.
+//! Classes. A class is a group of tasks with equal requirements, which wait in one queue.
+//!
+//! Each class belongs to two shares, which track the usage of its project and of its submitter for
+//! fair scheduling. A straggler is an attempt that runs much longer than similar tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;
@@ -28,7 +31,7 @@ pub struct ClassId(pub u32);
 /// The requirements that all tasks of a class share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClassSpec {
-    /// The master that owns the tasks, and whose drains apply to them.
+    /// The master that owns the tasks.
     pub owner: MasterId,
     /// The resources that each task occupies on its worker.
     pub request: Request,
@@ -40,16 +43,18 @@ pub struct ClassSpec {
     pub policy: Policy,
     /// The category under which run times are recorded.
     pub category: String,
-    /// The marker of the user's directory in which the tasks run, which not every child can see.
+    /// Identifies the user's directory for `--in-place` tasks, which not every child can access.
     /// Empty for tasks that run in sandboxes.
     pub place: String,
     /// The features that a worker must have, separated by spaces.
     pub features: String,
-    /// A hash of the server that the tasks call, which not every worker can run. 0 for programs.
+    /// For function-call tasks, a hash of the server program, which not every worker can run. 0 for
+    /// other tasks.
     pub server: u64,
     /// Whether a straggler gets a speculative run on another child, instead of being aborted.
     pub has_speculation: bool,
-    /// Whether a speculative run needs the permit of the master, which counts the runs.
+    /// Whether a speculative run needs the master's permission, because the master limits how these
+    /// tasks start.
     pub needs_permits: bool,
     /// The maximum number of concurrent runs in `group`.
     pub leased_max: Option<u32>,
@@ -60,7 +65,7 @@ pub struct ClassSpec {
     pub group: Option<LimitGroup>,
     /// The template to which this class is dedicated, if any.
     pub template: Option<TemplateId>,
-    /// What a child's release must be able to do.
+    /// The capabilities that a child's release must have.
     pub needs: Capabilities,
     /// The hosts, workers and sites on which the tasks must not run.
     pub excluded: Vec<String>,
@@ -68,7 +73,7 @@ pub struct ClassSpec {
     pub time_need: Option<TimeNeed>,
 }
 
-/// The tasks that share the limits of a class.
+/// A set of tasks that share a concurrency limit and a start interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LimitGroup {
     /// The tasks of one template.
@@ -85,8 +90,8 @@ impl ClassSpec {
         }
     }
 
-    /// Returns the class of a master's tasks with this template, without the limits of their
-    /// submit.
+    /// Returns the spec for a master's tasks with this template. The concurrency limit and start
+    /// interval are left unset.
     pub fn of(owner: MasterId, template: &Template) -> Self {
         Self {
             owner,
@@ -98,7 +103,7 @@ impl ClassSpec {
             place: template
                 .in_place
                 .as_ref()
-                .map_or_else(String::new, |place| place.marker.clone()),
+                .map_or_else(String::new, |in_place| in_place.marker.clone()),
             features: template.features.join(" "),
             server: match &template.command {
                 Command::Call(server) => {
@@ -119,12 +124,12 @@ impl ClassSpec {
     }
 }
 
-/// A running attempt that may become a straggler; the longest running comes first.
+/// A running attempt that may become a straggler. Sorts with the longest-running attempt first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WatchedAttempt {
     pub since: Time,
     pub key: TaskKey,
-    /// The task's number in the table of tasks.
+    /// The task's index in the task table.
     pub task: u32,
 }
 
@@ -135,7 +140,7 @@ pub(super) struct Class {
     /// The capabilities that a child's release needs to run the tasks.
     pub needs: Capabilities,
     pub category: u32,
-    /// The class's step in the ladder of sizes (see `ladder`).
+    /// The id of the group of similarly sized classes that this class belongs to (see `ladder`).
     pub step: u32,
     /// The index of the project's share. `person` is the index of the submitter's share.
     pub master: u32,
@@ -153,8 +158,8 @@ pub(super) struct Class {
     /// Until this time, failed tasks are not moved to other hosts, because the class fails on all
     /// hosts.
     pub fails_everywhere_until: Time,
-    /// Until this time, tasks whose program cannot start wait for the workers of another site's
-    /// pool.
+    /// Until this time, tasks whose program cannot start are held back, because another site may
+    /// still start workers for them.
     pub awaits_site_until: Option<Time>,
     /// How often the first task was skipped because a later task suited the child better.
     pub passed_over: u32,
@@ -164,12 +169,13 @@ pub(super) struct Class {
     pub prefetching: PrefetchCandidates,
     /// The last entry of the children's change log that `free_slots` and `prefetching` reflect.
     pub seen: u64,
-    /// Running attempts that may become stragglers, by how often their limit was doubled.
+    /// Running attempts that may become stragglers, grouped by how often their straggler threshold
+    /// has been doubled.
     pub watched: BTreeMap<u32, BTreeSet<WatchedAttempt>>,
 }
 
 impl Class {
-    /// The children that may have a slot of this kind, in order of joining.
+    /// Returns the children that may have a slot of this kind, in join order.
     pub fn candidates(&mut self, kind: SlotKind) -> &mut BTreeSet<ChildRef> {
         match kind {
             SlotKind::Running => &mut self.free_slots,
@@ -199,7 +205,7 @@ impl PrefetchCandidates {
         self.sorted.is_empty() && self.added.is_empty()
     }
 
-    /// All children, in order of joining.
+    /// Merges in the added children, and returns the set in join order.
     pub fn sorted(&mut self) -> &mut BTreeSet<ChildRef> {
         self.added.sort_unstable();
         self.sorted.extend(self.added.drain(..));
@@ -219,7 +225,7 @@ pub(super) struct ClassTable {
     by_spec: BTreeMap<Arc<ClassSpec>, u32>,
     steps: StepNumbers,
     pub projects: Shares<MasterId>,
-    /// The people by project and name. The name of the owner is empty.
+    /// The submitters' shares, keyed by project and name. The owner has an empty name.
     pub people: Shares<(MasterId, String)>,
 }
 
@@ -277,7 +283,8 @@ impl ClassTable {
         self.by_spec.len() > 1
     }
 
-    /// Notes that the queue of a class is no longer empty, or has become empty.
+    /// Updates the shares when a class's queue becomes non-empty (`filled` is 1) or empty
+    /// (`emptied` is 1).
     pub fn change_queued(&mut self, number: u32, filled: u32, emptied: u32) {
         self.change_shares(number, |share, request| {
             share.queues = share.queues + filled - emptied;
@@ -307,7 +314,7 @@ impl ClassTable {
         Some(class)
     }
 
-    /// Notes that tasks of a class have begun or ended.
+    /// Updates the shares when tasks of a class start or stop running.
     pub fn change_running(&mut self, number: u32, begun: u32, ended: u32) {
         self.change_shares(number, |share, request| {
             change_sum(&mut share.used, request, begun, ended)
@@ -315,13 +322,13 @@ impl ClassTable {
     }
 
     /// Adjusts the shares for a change in the number of a class's prefetched tasks.
-    pub fn change_waiting(&mut self, number: u32, more: u32, fewer: u32) {
+    pub fn change_waiting(&mut self, number: u32, added: u32, removed: u32) {
         self.change_shares(number, |share, request| {
-            change_sum(&mut share.waiting, request, more, fewer)
+            change_sum(&mut share.waiting, request, added, removed)
         });
     }
 
-    /// Applies a change to the accounts of a class's project and of its submitter.
+    /// Applies `change` to the shares of a class's project and submitter.
     pub fn change_shares(&mut self, number: u32, change: impl Fn(&mut Share, &Request)) {
         if let Some(class) = &self.classes[number as usize] {
             change(self.projects.get_mut(class.master), &class.spec.request);
@@ -349,9 +356,9 @@ impl ClassTable {
     }
 }
 
-fn change_sum(sum: &mut ResourceSum, request: &Request, more: u32, fewer: u32) {
-    sum.add(request, more);
-    let mut gone = ResourceSum::default();
-    gone.add(request, fewer);
-    sum.subtract_sum(&gone);
+fn change_sum(sum: &mut ResourceSum, request: &Request, added: u32, removed: u32) {
+    sum.add(request, added);
+    let mut removed_sum = ResourceSum::default();
+    removed_sum.add(request, removed);
+    sum.subtract_sum(&removed_sum);
 }

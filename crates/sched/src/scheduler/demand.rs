@@ -1,5 +1,8 @@
-//! Reports which tasks are waiting and which were refused by workers, so that pools start suitable
-//! workers.
+//! Summarises the waiting tasks (the demand) for the pools, which start suitable workers as batch
+//! jobs or over ssh.
+//!
+//! A class is a queue of tasks with equal requirements. A step is a group of classes that differ
+//! only slightly in size.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,8 +22,8 @@ impl Scheduler {
     /// Returns the tasks that wait for a slot, grouped by their requirements. A class with a limit
     /// contributes only as many tasks as the limit permits.
     ///
-    /// `child` is the foreman whose pools ask, or `None` for the pools of this process. Leases that
-    /// are overdue at other sites count as waiting.
+    /// `child` is the foreman whose pools are asking, or `None` for this process's own pools. Tasks
+    /// that are stuck at other sites (see `overdue`) count as waiting.
     pub fn waiting_tasks(&self, child: Option<ChildId>) -> Vec<WaitingTasks> {
         let mut waiting: Vec<WaitingTasks> = Vec::new();
         for tasks in self
@@ -31,12 +34,12 @@ impl Scheduler {
             if tasks.features.len() > FEATURES_BYTES_MAX {
                 continue;
             }
-            match waiting.iter().position(|known| {
-                known.is_like(&tasks)
-                    && (known.span, known.master, known.priority)
+            match waiting.iter().position(|entry| {
+                entry.is_like(&tasks)
+                    && (entry.span, entry.master, entry.priority)
                         == (tasks.span, tasks.master, tasks.priority)
             }) {
-                Some(at) => waiting[at].count += tasks.count,
+                Some(index) => waiting[index].count += tasks.count,
                 None if waiting.len() == SHAPES_MAX => break,
                 None => waiting.push(tasks),
             }
@@ -44,7 +47,8 @@ impl Scheduler {
         waiting
     }
 
-    /// Describes each queue in the order of service. Many queues are summarised by steps.
+    /// Describes each queue, in scheduling order. If there are many queues, summarises them by
+    /// step.
     fn describe_queues(&self) -> Vec<WaitingTasks> {
         let Some(steps) = self.order.steps() else {
             return self
@@ -62,19 +66,20 @@ impl Scheduler {
         BTreeMap::from_iter(described).into_values().collect()
     }
 
-    /// Divides the first classes of a step into `parts` of similar sizes, each with its largest size.
-    /// The smallest classes are listed exactly, because a pool's workers may fit only these.
+    /// Summarises a step's classes as `parts` groups of similar size, each reported with its
+    /// largest size. The smallest classes are listed exactly, because a pool's workers may be too
+    /// small for the others.
     fn describe_step(&self, step: &Step, parts: usize) -> Vec<(Rank, WaitingTasks)> {
-        let measures: [fn(&Size) -> u64; 4] = [
+        let dimensions: [fn(&Size) -> u64; 4] = [
             |size| size.resources.cores_milli.into(),
             |size| size.resources.memory_bytes,
             |size| size.resources.disk_bytes,
             |size| size.time.0,
         ];
         let smallest = BTreeSet::from_iter(
-            measures
+            dimensions
                 .into_iter()
-                .filter_map(|measure| step.smallest_by(measure)),
+                .filter_map(|dimension| step.smallest_by(dimension)),
         );
         let with_size = |rank: Rank| (self.classes.get(rank.class).spec.size(), rank);
         let others = step
@@ -91,7 +96,7 @@ impl Scheduler {
             let queued = part
                 .iter()
                 .map(|(_, rank)| u64::from(self.classes.get(rank.class).queue.length));
-            // The classes of a step share their limits.
+            // The classes in a step share their limits, so all groups draw on one allowance.
             let allowed = allowed.get_or_insert_with(|| u64::from(self.allowed_count(first.class)));
             tasks.count = queued.sum::<u64>().min(*allowed);
             *allowed -= tasks.count;
@@ -118,10 +123,11 @@ impl Scheduler {
         by_class.into_values()
     }
 
-    /// Sorts the demand of all projects into the order of service, for the pools of this site.
+    /// Sorts the demand of all projects into scheduling order, for this site's pools.
     ///
-    /// Where projects or people take turns, their entries are split and interleaved, by the cores
-    /// that each would then use here. The pieces grow along the list, so that it stays short.
+    /// If several projects or people compete, their entries are split and interleaved in fair-share
+    /// order, based on the cores that each would be using by then. Later pieces are larger, which
+    /// keeps the list short.
     pub fn sort_demand(&self, mut waiting: Vec<WaitingTasks>) -> Vec<WaitingTasks> {
         waiting.sort_by_key(|tasks| (Reverse(tasks.priority), tasks.first));
         let mut entries_left = waiting.len();
@@ -140,32 +146,32 @@ impl Scheduler {
             let has_rivals = people.len() > 1;
             let next = people
                 .iter_mut()
-                .min_by_key(|(person, (of_person, queue))| {
+                .min_by_key(|(person, (person_cores, queue))| {
                     let tasks = &queue[0];
-                    let of_project = project_cores.get(&tasks.master).copied().unwrap_or(0);
+                    let listed_project_cores = project_cores.get(&tasks.master).copied().unwrap_or(0);
                     Turn {
                         project_usage: self
                             .classes
                             .projects
-                            .weighted_cores(&tasks.master, of_project),
+                            .weighted_cores(&tasks.master, listed_project_cores),
                         project: tasks.master.0,
                         priority: Reverse(tasks.priority),
-                        person_usage: self.classes.people.weighted_cores(person, *of_person),
+                        person_usage: self.classes.people.weighted_cores(person, *person_cores),
                         position: tasks.first.0,
                     }
                 });
-            let Some((_, (of_person, queue))) = next else {
+            let Some((_, (person_cores, queue))) = next else {
                 return sorted;
             };
             let mut piece = queue[0].clone();
-            let each = u64::from(piece.resources.cores_milli.max(1));
+            let cores_per_task = u64::from(piece.resources.cores_milli.max(1));
             if has_rivals && sorted.len() + entries_left < SHAPES_MAX {
                 // Tasks that share a GPU stay together, because they go into one job.
-                let least = WHOLE_GPU / piece.request().milli_of_each_gpu();
-                piece.count = piece.count.min((*of_person / each / 4).max(least.into()));
+                let tasks_per_gpu = WHOLE_GPU / piece.request().milli_of_each_gpu();
+                piece.count = piece.count.min((*person_cores / cores_per_task / 4).max(tasks_per_gpu.into()));
             }
-            for cores in [of_person, project_cores.entry(piece.master).or_default()] {
-                *cores = cores.saturating_add(piece.count.saturating_mul(each));
+            for cores in [person_cores, project_cores.entry(piece.master).or_default()] {
+                *cores = cores.saturating_add(piece.count.saturating_mul(cores_per_task));
             }
             queue[0].count -= piece.count;
             if queue[0].count == 0 {
@@ -192,7 +198,7 @@ impl Scheduler {
             .collect()
     }
 
-    /// Returns the kind of a task that waits for a slot.
+    /// Describes the queue that a task waits in. Returns `None` if the task is leased or unknown.
     pub fn kind_of_waiting(&self, key: TaskKey) -> Option<WaitingTasks> {
         let task = self.tasks.get(self.tasks.find(key)?);
         task.state
@@ -212,7 +218,7 @@ impl Scheduler {
             return;
         };
         // Keep the first reported lifetime, because a worker that reconnects has less time left.
-        limits.time = limits.time.or(child.ends.map(|(_, whole)| whole));
+        limits.time = limits.time.or(child.ends.map(|(_, lifetime)| lifetime));
         for &number in &child.excluded {
             let class = self.classes.get(number);
             let mut features = class.spec.features.split_ascii_whitespace();
@@ -238,7 +244,7 @@ impl Scheduler {
             .min(self.allowed_count(class))
     }
 
-    /// Returns the number of further tasks that the limits of a class allow.
+    /// Returns how many more tasks a class's limits allow to start.
     fn allowed_count(&self, class: u32) -> u32 {
         let class = self.classes.get(class);
         if self.limit_of_group(&class.spec).is_some() {
@@ -294,5 +300,6 @@ impl Scheduler {
 const UNSEEN_PLACES_MAX: usize = 64;
 /// The maximum number of demand entries for one step, in addition to its smallest classes.
 const PARTS_PER_STEP_MAX: usize = 8;
-/// The maximum number of classes that are counted per step. Pools ask again as they grow.
+/// Maximum number of classes that are counted per step. The rest is reported later, because pools
+/// ask again as they grow.
 const CLASSES_PER_STEP_MAX: usize = 1_024;

@@ -1,5 +1,5 @@
-//! Drains: periods during which the tasks of one or all masters are kept off a host or site. Also
-//! handles workers with a limited lifetime, for example in a batch job.
+//! Drains: periods during which one master's tasks, or all tasks, are kept off a host or site. Also
+//! handles workers with a limited lifetime, such as those that a pool starts as batch jobs.
 //!
 //! Before a drain, a task starts only if it is expected to finish in time. The estimate is the
 //! task's time limit or, if it has none, twice the recent run time of its category.
@@ -28,9 +28,9 @@ struct Drain {
 pub(super) struct Drains {
     /// The drains of each master. The drains without a master apply to all masters.
     windows: BTreeMap<Option<MasterId>, Vec<Drain>>,
-    /// Whether a pool may be replacing a worker.
+    /// Whether any batch job is marked as retiring. See `set_retiring_jobs`.
     has_retiring: bool,
-    /// Whether a pool can replace workers that end.
+    /// Whether this site has a pool that can replace workers when they exit.
     has_pool: bool,
 }
 
@@ -39,7 +39,7 @@ impl Drains {
         self.windows.is_empty()
     }
 
-    /// Returns whether a task of `owner` may not be at `child` during `run`.
+    /// Returns whether a drain forbids `owner`'s tasks on `child` at any time during `run`.
     pub fn forbid(&self, owner: MasterId, run: RangeInclusive<Time>, child: &Child) -> bool {
         let owners = [None, Some(owner)];
         let mut drains = owners
@@ -62,21 +62,21 @@ impl Drains {
 }
 
 impl Scheduler {
-    /// Replaces the drains for the tasks of a master.
+    /// Replaces the drains that apply to one master's tasks.
     pub fn set_drains(&mut self, owner: MasterId, windows: &[DrainWindow], wall: WallStart) {
         self.replace_drains(Some(owner), windows, wall);
     }
 
-    /// Replaces the drains for the tasks of all masters.
+    /// Replaces the drains that apply to all tasks.
     pub fn set_site_drains(&mut self, windows: &[DrainWindow], wall: WallStart) {
         self.replace_drains(None, windows, wall);
     }
 
-    /// Returns the names that are drained now for the tasks of all masters.
+    /// Returns the names that are currently drained for all tasks.
     pub fn site_drained_names(&self) -> impl Iterator<Item = &String> {
         let drains = self.drains.windows.get(&None).into_iter().flatten();
-        let present = drains.filter(|drain| drain.begins <= self.now && self.now < drain.ends);
-        present.map(|drain| &drain.name)
+        let active = drains.filter(|drain| drain.begins <= self.now && self.now < drain.ends);
+        active.map(|drain| &drain.name)
     }
 
     fn replace_drains(
@@ -105,8 +105,8 @@ impl Scheduler {
     /// Returns the names that are currently drained, up to `DRAINS_MAX`.
     pub fn drained_names(&self) -> Vec<String> {
         let drains = self.drains.windows.values().flatten();
-        let present = drains.filter(|drain| drain.begins <= self.now && self.now < drain.ends);
-        let names: BTreeSet<&String> = present.map(|drain| &drain.name).collect();
+        let active = drains.filter(|drain| drain.begins <= self.now && self.now < drain.ends);
+        let names: BTreeSet<&String> = active.map(|drain| &drain.name).collect();
         names.into_iter().take(DRAINS_MAX).cloned().collect()
     }
 
@@ -158,23 +158,23 @@ impl Scheduler {
         self.drains.has_pool = has_pool;
     }
 
-    /// Returns whether the tasks of a class should wait here for the successor of a worker that has
-    /// too little time left. If they returned to their master, other tasks would fill that worker
-    /// before they came back.
+    /// Returns whether tasks for which `worker` has too little time left should stay at this site
+    /// until the pool replaces it. If they were returned to their master, other tasks would fill
+    /// the new worker before they came back.
     pub(super) fn awaits_fresh_worker(&self, class: u32, worker: &Child) -> bool {
-        let own = self.classes.get(class);
-        let would_fit =
-            |(_, whole): (Time, Span)| own.spec.policy.wall_max.is_none_or(|limit| limit < whole);
+        let entry = self.classes.get(class);
+        let fits_new_worker =
+            |(_, lifetime): (Time, Span)| entry.spec.policy.wall_max.is_none_or(|limit| limit < lifetime);
         self.drains.has_pool
-            && own.spec.time_need.is_none()
-            && worker.ends.is_some_and(would_fit)
+            && entry.spec.time_need.is_none()
+            && worker.ends.is_some_and(fits_new_worker)
             && self.classes.has_several()
     }
 
     /// Records how long a child has left until it exits on its own.
-    pub fn set_end(&mut self, child: ChildId, now: Time, left: Span) {
+    pub fn set_end(&mut self, child: ChildId, now: Time, time_left: Span) {
         if let Some(number) = self.children.find(child) {
-            let ends = Some((now + left, left));
+            let ends = Some((now + time_left, time_left));
             self.children.change(number, |child| child.ends = ends);
         }
     }

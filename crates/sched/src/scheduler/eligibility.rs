@@ -1,7 +1,8 @@
-//! Decides whether a task may run on a child, and if not, why.
+//! Decides whether a task, or a class of tasks with equal requirements, may run on a child (worker
+//! or foreman), and if not, why.
 //!
-//! Placement, reservation, recall, parking and `explain` all ask here. The answer does not depend
-//! on the child's load: an eligible child may still have to finish other tasks first.
+//! All parts of the scheduler use these checks, so that they agree with each other. Eligibility
+//! does not depend on load: an eligible child may still have to finish other tasks first.
 
 use std::num::NonZeroU32;
 
@@ -11,21 +12,22 @@ use muster_proto::fit::outlasts;
 use super::Scheduler;
 use super::child::Child;
 
-/// Why a task may not run on a child. The rules are checked in this order, so a greater reason
-/// means that the child has passed more of them.
+/// Why a task may not run on a child. The rules are checked in this order, so a later variant means
+/// that the child passed more of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Ineligible {
     /// No worker of the child has the resources that the task requests.
     TooSmall,
     /// Every recent task on the child has failed.
     Quarantined,
-    /// The child has refused the class, is excluded by name, fails the class, or is too old for it.
+    /// The child has refused the class or is on its `--exclude` list, the class keeps failing
+    /// there, or the child's release is too old.
     Refused,
     /// A user or the site's operator keeps tasks away from the child.
     Drained,
     /// The child's batch job would end before the task.
     NoTime,
-    /// The worker's pool is about to replace it.
+    /// The worker's batch job is about to be cancelled and replaced.
     Retiring,
     /// The child is not connected.
     Paused,
@@ -36,8 +38,8 @@ pub(super) enum Ineligible {
 }
 
 impl Scheduler {
-    /// Checks whether `child` may run the tasks of `class`. With the number of a `task`, it also
-    /// checks what earlier attempts at that task have shown.
+    /// Checks whether `child` may run tasks of `class`. If `task` is given, also takes that task's
+    /// earlier failures into account.
     pub(super) fn eligibility(
         &self,
         class: u32,
@@ -81,7 +83,8 @@ impl Scheduler {
             .is_ok()
     }
 
-    /// Whether a child other than `avoid` could ever run a task of the class. Costs O(children) if none can.
+    /// Returns whether any child is eligible for the class, other than the one whose
+    /// `offering_since` is `avoid`. Costs O(children) if none is.
     pub(super) fn can_avoid(&self, class: u32, avoid: NonZeroU32) -> bool {
         self.children
             .iter()
@@ -113,13 +116,13 @@ impl Scheduler {
     /// its time limit, or else by the recent run time of its category. If that run time exceeds even
     /// the whole job, the task is tried anyway, because it may be shorter than usual.
     fn lacks_time(&self, class: u32, child: &Child) -> bool {
-        let Some((ends, whole)) = child.ends else {
+        let Some((ends, lifetime)) = child.ends else {
             return false;
         };
         let class = self.classes.get(class);
-        let usual = self.categories.get(class.category).run_times.recent();
-        let left = ends.since(self.now);
-        outlasts(class.spec.policy.wall_max, usual, left, whole)
-            || (class.spec.time_need).is_some_and(|need| need.exceeds(left, whole))
+        let typical_run_time = self.categories.get(class.category).run_times.recent();
+        let time_left = ends.since(self.now);
+        outlasts(class.spec.policy.wall_max, typical_run_time, time_left, lifetime)
+            || (class.spec.time_need).is_some_and(|need| need.exceeds(time_left, lifetime))
     }
 }

@@ -1,12 +1,15 @@
-//! Estimates how long a task takes at each child, from its lease to its delivered result (S4).
+//! Estimates a task's turnaround at each site: the time from its lease to its delivered result. The
+//! estimates keep a slow site from holding up work that other sites could do (guarantee S4).
 //!
 //! ```text
 //! lease ──download──> start report ──run──> result ──upload──> delivered
 //!        site's link, inward       site's CPUs      site's link, outward
 //! ```
 //!
-//! The children of one site share its link, so they also share their measurements. `slow_sites`
-//! uses the estimate to decide where a task goes, and `overdue` to decide when it moves.
+//! The children at one site share its link, so they also share their measurements. `slow_sites`
+//! uses the estimate to decide where a task goes, and `overdue` to decide when it moves. A class is
+//! a queue of tasks with equal requirements, and a category groups the tasks that share run-time
+//! statistics.
 
 mod cpu_speed;
 mod link_rate;
@@ -29,7 +32,7 @@ use crate::SmallMap;
 /// The measurements of all sites, and the transfers that are under way.
 #[derive(Debug, Default)]
 pub(super) struct Estimates {
-    /// A site keeps its number and its measurements while it has no workers.
+    /// Indexed by site number. Entries are kept even while a site has no workers.
     sites: Vec<Site>,
     by_name: BTreeMap<String, u32>,
     /// The number of sites with children. Nothing is compared unless there are several.
@@ -61,8 +64,9 @@ pub(super) struct Fetch {
     pub since: Time,
     /// All large inputs of the task.
     pub inputs: Vec<FileRef>,
-    /// The inputs that count in [`Site::awaited`]. There are none if the child is of an earlier
-    /// release, which does not report when they have arrived, or if the task has waited for a slot.
+    /// The inputs that are counted in [`Site::awaited`]. Empty if the download cannot be timed,
+    /// because the child's release does not report its end, or because the task also waited for a
+    /// slot.
     pub awaited: Vec<FileRef>,
     pub is_recalled: bool,
 }
@@ -78,7 +82,7 @@ pub(super) struct Upload {
     pub may_copy: bool,
 }
 
-/// What is known about the tasks of one category.
+/// The measurements for one category.
 #[derive(Debug, Default)]
 pub(super) struct CategoryEstimate {
     typical: TypicalTask,
@@ -89,11 +93,11 @@ pub(super) struct CategoryEstimate {
     pub by_site: SmallMap<u32, SiteWork>,
 }
 
-/// The tasks of one category at one site.
+/// The measurements for one category at one site.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SiteWork {
     pub leased: u32,
-    /// When a lease has last begun or ended.
+    /// When a lease last began or ended.
     pub active_at: Time,
     run_times: LogMean,
     measured_at: Time,
@@ -115,7 +119,8 @@ pub(super) struct TypicalTask {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turnaround {
     pub usual: Span,
-    /// The turnaround of an unusually long task. The longest tasks decide when a run ends.
+    /// The turnaround of an unusually long task. It matters because the longest tasks determine
+    /// when a batch finishes.
     pub long: Span,
 }
 
@@ -269,7 +274,7 @@ impl Estimates {
         }
     }
 
-    /// Learns from a task that has run for `wall`.
+    /// Updates the estimates with a task that ran for `wall`.
     pub fn add_run(&mut self, now: Time, site: u32, category: &mut CategoryEstimate, wall: Span) {
         let mut slowdown = 0;
         if wall >= COMPARED_RUN_MIN {
@@ -297,9 +302,9 @@ impl Estimates {
         self.latest = *typical;
     }
 
-    /// Compares a run with the runs at the fastest other site. That site must have run the category
-    /// at about the same time, because the tasks of an earlier submit may have been shorter.
-    /// Returns whether there is such a site.
+    /// Compares a run with recent runs of its category at the fastest other site. Older runs are
+    /// not used, because earlier tasks may have been shorter. Returns whether a comparison was
+    /// possible.
     fn compare_speed(
         &mut self,
         now: Time,
@@ -307,11 +312,11 @@ impl Estimates {
         category: &CategoryEstimate,
         wall: Span,
     ) -> bool {
-        let usual = category.typical.run_time;
+        let typical = category.typical.run_time;
         let others = category.by_site.iter().filter(|(other, work)| {
             *other != site
                 && work.run_times.count >= SAMPLES_MIN
-                && now.since(work.measured_at) <= wall.max(usual + usual)
+                && now.since(work.measured_at) <= wall.max(typical + typical)
         });
         let others = others
             .take(SITES_COMPARED_MAX)
@@ -325,19 +330,21 @@ impl Estimates {
 }
 
 impl Scheduler {
-    /// Returns the estimate for a new task of a class at a site, once its inputs are there.
+    /// Estimates the turnaround of a new task at a site, excluding the download of its inputs.
     pub(super) fn turnaround(&self, class: u32, site: u32) -> Turnaround {
         let (task, work) = (self.typical_task(class), self.work_at(class, site));
         let site = self.estimates.site(site);
         let upload_time = |bytes| site.upload.time_for(self.now, bytes, task.output_bytes);
-        // The link uploads the earlier results while the task runs.
-        let earlier = match task.output_bytes {
+        // Count the bytes that must be uploaded before this task's result. Those uploads overlap
+        // with its run.
+        let queued_upload_bytes = match task.output_bytes {
             0 => 0,
             bytes => bytes
                 .saturating_mul(work.leased.into())
                 .saturating_add(site.upload.pending_bytes),
         };
-        // An idle link has to wait for the first of these results.
+        // If the link is idle, uploads start only when the first task finishes, on average after
+        // half a run time.
         let idle_time = Span(if site.upload.pending_bytes == 0 {
             task.run_time.0 / 2
         } else {
@@ -345,7 +352,7 @@ impl Scheduler {
         });
         let with_upload = |slowdown: i64| {
             let run_time = Span(scale(task.run_time.0, percent_of(slowdown), 100));
-            run_time.max(idle_time + upload_time(earlier)) + upload_time(task.output_bytes)
+            run_time.max(idle_time + upload_time(queued_upload_bytes)) + upload_time(task.output_bytes)
         };
         let slowdown = site.cpus.slowdown(work.compared_runs);
         let two_deviations = 2 * task.variance.max(0).isqrt().min(DOUBLING);
@@ -355,22 +362,22 @@ impl Scheduler {
         }
     }
 
-    /// Returns the time between two results of a site that runs a class in this many slots. Either
-    /// the slots or the uploads limit it.
+    /// Returns the time between two results if a site runs a class in `slots` slots. The bottleneck
+    /// is either the slots or the upload link.
     pub(super) fn result_interval(&self, class: u32, site: u32, slots: u64) -> Span {
         let (task, measured) = (self.typical_task(class), self.estimates.site(site));
         let slowdown = measured
             .cpus
             .slowdown(self.work_at(class, site).compared_runs);
         let run_time = Span(scale(task.run_time.0, percent_of(slowdown), 100));
-        let in_slot = self.download_time(class, site) + run_time;
+        let slot_time = self.download_time(class, site) + run_time;
         let upload = measured
             .upload
             .time_for(self.now, task.output_bytes, task.output_bytes);
-        Span(in_slot.0 / slots).max(upload)
+        Span(slot_time.0 / slots).max(upload)
     }
 
-    /// Returns the whole estimate for the next task of a class.
+    /// Estimates the turnaround of a class's next task, including the download of its inputs.
     pub(super) fn turnaround_with_inputs(&self, class: u32, site: u32) -> Turnaround {
         let (download, rest) = (
             self.download_time(class, site),
@@ -402,13 +409,13 @@ impl Scheduler {
     }
 
     pub(super) fn typical_task(&self, class: u32) -> TypicalTask {
-        let own = self
+        let category_typical = self
             .categories
             .get(self.classes.get(class).category)
             .estimate
             .typical;
-        if own.samples > 0 {
-            own
+        if category_typical.samples > 0 {
+            category_typical
         } else {
             self.estimates.latest
         }
@@ -424,7 +431,7 @@ impl Scheduler {
             .unwrap_or_default()
     }
 
-    /// Returns the account of a class's category at a child's site, for a lease that begins or ends.
+    /// Returns the `SiteWork` for a class's category at a child's site, and marks it as active now.
     pub(super) fn touch_work(&mut self, class: u32, child: u32) -> &mut SiteWork {
         let category = self.categories.get_mut(self.classes.get(class).category);
         let work = category
@@ -440,7 +447,7 @@ impl Scheduler {
         self.foremen > 0 || self.estimates.site_count > 1
     }
 
-    /// Makes the following estimates for a class refer to a task with these inputs.
+    /// Sets the inputs that subsequent estimates for this class assume.
     pub(super) fn estimate_with(&mut self, class: u32, inputs: &[FileRef]) {
         if self.estimates.site_count > 1 {
             let category = self.categories.get_mut(self.classes.get(class).category);
@@ -452,7 +459,8 @@ impl Scheduler {
         }
     }
 
-    /// Whether the child should report the start of a leased task, because that ends a download.
+    /// Returns whether the child should report when a leased task starts, so that its download can
+    /// be timed.
     pub fn awaits_inputs(&self, key: TaskKey) -> bool {
         let fetch = || self.estimates.fetches.get(&self.tasks.find(key)?);
         !self.estimates.fetches.is_empty() && fetch().is_some_and(|fetch| !fetch.awaited.is_empty())
@@ -502,7 +510,8 @@ impl Scheduler {
         self.end_upload(key, LinkRate::finish);
     }
 
-    /// Notes that the result of a task is no longer wanted, unless it has arrived.
+    /// Stops tracking an upload whose result is no longer wanted. Does nothing if it has already
+    /// finished.
     pub fn abandon_upload(&mut self, key: TaskKey) {
         self.end_upload(key, LinkRate::abandon);
     }
@@ -520,7 +529,8 @@ impl Scheduler {
     }
 }
 
-/// Whether a file is so large that bandwidth, rather than latency, may decide its transfer.
+/// Returns whether a file is large enough that bandwidth, rather than latency, may dominate its
+/// transfer time.
 pub(super) fn is_large(file: &FileRef) -> bool {
     file.bytes >= LARGE_BYTES
 }
@@ -534,11 +544,12 @@ fn moving_mean(mean: u64, sample: u64, samples: u64) -> u64 {
 }
 
 const LARGE_BYTES: u64 = 64 << 10;
-/// The run time from which the speed of a site matters more than the cost of comparing sites.
+/// Sites are compared only for tasks that run at least this long. For shorter tasks, the comparison
+/// costs more than it gains.
 pub(super) const COMPARED_RUN_MIN: Span = Span::secs(1);
 /// The maximum number of sites that are compared for one task.
 pub(super) const SITES_COMPARED_MAX: usize = 8;
-/// The runs that a site needs before other sites are compared with it.
+/// Minimum number of runs before a site serves as a reference for others.
 const SAMPLES_MIN: i64 = 3;
 /// The number of runs that the typical run time averages over. The last results of a batch are its
 /// longest tasks, and must not dominate.

@@ -1,4 +1,8 @@
 //! Explains why a task waits, for `muster explain`.
+//!
+//! A child is a worker or foreman, and a shape is one worker's cores, memory, disk and GPUs. A
+//! class is a queue of tasks with equal requirements. Counted resources are named quantities such
+//! as licences.
 
 use std::collections::BTreeMap;
 
@@ -26,9 +30,9 @@ pub enum WaitReason {
     NoCountedResources,
     /// The project has less of a counted resource than the task needs.
     ProjectHasTooFew,
-    /// Other tasks occupy the counted resources of the project, or get them first.
+    /// The project's counted resources are in use, or go to other tasks first.
     ProjectResourcesInUse,
-    /// The task fits children of an earlier release that cannot run it, and no other child can.
+    /// The children that are large enough run an earlier release that cannot run the task.
     EarlierRelease {
         /// The capabilities that the earlier release lacks.
         missing: Capabilities,
@@ -62,7 +66,7 @@ pub enum WaitReason {
     },
     /// The task waits for its group's start interval to pass.
     Paced,
-    /// Other tasks are ahead in the order of service.
+    /// Other tasks are ahead in the scheduling order.
     Behind(TasksAhead),
     /// The task is next, but every child that could run it is busy.
     NoRoom,
@@ -71,7 +75,7 @@ pub enum WaitReason {
 }
 
 impl WaitReason {
-    /// Whether the task would still wait after time has passed and other tasks have ended.
+    /// Returns whether the task is stuck, as opposed to waiting for its turn or for a short delay.
     pub fn is_blocking(self) -> bool {
         !matches!(
             self,
@@ -98,7 +102,7 @@ pub struct QueuedTasks {
 }
 
 impl Scheduler {
-    /// Returns the queues that have tasks, in the order of service.
+    /// Returns the non-empty queues, in scheduling order.
     pub fn queues(&self) -> impl Iterator<Item = QueuedTasks> {
         let queues = (self.order.all().iter()).map(|rank| &self.classes.get(rank.class).queue);
         queues
@@ -123,7 +127,7 @@ impl Scheduler {
         Some(self.tasks.get(first).key)
     }
 
-    /// Whether a task waits in the queue of the class of `other`.
+    /// Returns whether `key` is queued, and has the same class as `other`.
     pub fn is_queued_with(&self, key: TaskKey, other: TaskKey) -> bool {
         let [task, other] = [key, other].map(|key| Some(self.tasks.get(self.tasks.find(key)?)));
         task.zip(other)
@@ -150,8 +154,8 @@ impl Scheduler {
         })
     }
 
-    /// Returns two counts for each submitter: tasks that wait for a slot here or below, and tasks
-    /// that have a slot. The owner's name is empty.
+    /// Returns each submitter's numbers of queued and running tasks. Tasks that wait at a child
+    /// count as queued. The project owner has an empty name.
     pub fn tasks_by_person(&self) -> BTreeMap<&str, (u64, u64)> {
         let waiting_below = self.waiting_at_children();
         let mut people: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -160,12 +164,12 @@ impl Scheduler {
             .iter()
             .filter(|(_, class)| class.queue.length > 0 || class.leased > 0)
         {
-            let below = waiting_below
+            let waiting_at_children = waiting_below
                 .get(&number)
                 .map_or(0, |count| class.leased.min(*count));
             let (queued, running) = people.entry(&class.spec.submitter).or_default();
-            *queued += u64::from(class.queue.length + below);
-            *running += u64::from(class.leased - below);
+            *queued += u64::from(class.queue.length + waiting_at_children);
+            *running += u64::from(class.leased - waiting_at_children);
         }
         people
     }
@@ -188,12 +192,12 @@ impl Scheduler {
         {
             return Some(reason);
         }
-        let is_unused = |child: &Child| {
+        let is_idle_slow_site = |child: &Child| {
             self.slow_sites.is_held(child.id)
                 && child.unleased().holds(&spec.request)
                 && self.could_run(number, child)
         };
-        if self.children.iter().any(is_unused) {
+        if self.children.iter().any(is_idle_slow_site) {
             return Some(WaitReason::FasterSite);
         }
         let ahead = self.tasks_ahead(task);
@@ -208,16 +212,16 @@ impl Scheduler {
     fn explain_ineligibility(&self, class: u32) -> Option<WaitReason> {
         let request = &self.classes.get(class).spec.request;
         let placeable = || self.children.iter().filter(|child| child.is_placeable());
-        let mut nearest = None;
+        let mut closest_miss = None;
         for child in placeable() {
-            nearest = nearest.max(Some(self.eligibility(class, None, child).err()?));
+            closest_miss = closest_miss.max(Some(self.eligibility(class, None, child).err()?));
         }
-        if nearest <= Some(Ineligible::TooSmall)
+        if closest_miss <= Some(Ineligible::TooSmall)
             && let Some(until) = self.first_quarantine_end(request)
         {
             return Some(WaitReason::Quarantined { until });
         }
-        Some(match nearest {
+        Some(match closest_miss {
             None | Some(Ineligible::Quarantined | Ineligible::Paused) => WaitReason::NoChild,
             Some(Ineligible::TooSmall) => explain_misfit(request, placeable()),
             Some(Ineligible::Refused) => {
@@ -234,22 +238,23 @@ impl Scheduler {
         })
     }
 
-    /// Counts the ready tasks of its project that a ready task waits behind, or takes turns with.
+    /// Counts the queued tasks in the same project that are ahead of `task`, or that take turns
+    /// with it.
     fn tasks_ahead(&self, task: u32) -> TasksAhead {
-        let own = self.classes.get(self.tasks.get(task).class);
+        let task_class = self.classes.get(self.tasks.get(task).class);
         let mut ahead = TasksAhead::default();
         for rank in self
             .order
             .open()
             .iter()
-            .filter(|rank| rank.master == own.master && rank.supply <= own.supply)
+            .filter(|rank| rank.master == task_class.master && rank.supply <= task_class.supply)
         {
             let queue = &self.classes.get(rank.class).queue;
-            if rank.priority.0 > own.spec.policy.priority {
+            if rank.priority.0 > task_class.spec.policy.priority {
                 ahead.higher_priority += u64::from(queue.length);
-            } else if rank.priority.0 < own.spec.policy.priority {
+            } else if rank.priority.0 < task_class.spec.policy.priority {
                 continue;
-            } else if rank.person == own.person {
+            } else if rank.person == task_class.person {
                 ahead.earlier +=
                     u64::from(queue.count_before(&self.tasks, self.tasks.position(task), u32::MAX));
             } else {
@@ -289,16 +294,17 @@ impl Scheduler {
         }
     }
 
-    /// Returns the shapes of the workers of all children, each with what its child's release can do.
+    /// Returns the worker shapes of all children that `excluded` does not name, each with its
+    /// child's capabilities.
     pub fn shapes<'a>(
         &'a self,
         excluded: &'a [String],
     ) -> impl Iterator<Item = (&'a Resources, muster_proto::Capabilities)> {
-        let others = self
+        let allowed_children = self
             .children
             .iter()
             .filter(|child| !child.has_name_among(excluded));
-        others.flat_map(|child| {
+        allowed_children.flat_map(|child| {
             child
                 .shapes
                 .iter()
@@ -345,12 +351,12 @@ fn nearest_shape<'a>(
 ) -> Option<Resources> {
     let shapes = children.flat_map(|child| child.shapes.iter().map(|(shape, _)| *shape));
     shapes.min_by_key(|shape| {
-        let lack = request.minus(shape);
+        let shortfall = request.minus(shape);
         let lacking = [
-            lack.cores_milli > 0,
-            lack.gpus > 0,
-            lack.memory_bytes > 0,
-            lack.disk_bytes > 0,
+            shortfall.cores_milli > 0,
+            shortfall.gpus > 0,
+            shortfall.memory_bytes > 0,
+            shortfall.disk_bytes > 0,
         ];
         (
             lacking.iter().filter(|lacks| **lacks).count(),

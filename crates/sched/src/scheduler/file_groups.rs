@@ -1,5 +1,5 @@
-//! Groups of waiting tasks whose largest input is the same, so that a child that has the file gets
-//! the tasks that read it.
+//! Groups tasks by their largest input file, so that a worker or site that has the file can be
+//! given more tasks that read it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use rustc_hash::FxHashMap;
 
 use super::child::file_prefix;
 
-/// Identifies a group by person, priority, and the digest prefix of the shared file.
+/// Identifies a group by submitter, priority, and the digest prefix of the shared file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct GroupKey {
     pub person: u32,
@@ -30,7 +30,7 @@ pub(super) struct Group {
 }
 
 impl Group {
-    /// The first task that waits.
+    /// Returns the group's first waiting task.
     pub fn first(&self) -> Option<u32> {
         self.waiting.first().map(|(_, task)| *task)
     }
@@ -51,7 +51,7 @@ struct Position {
 #[derive(Debug, Default)]
 pub(super) struct FileGroups {
     groups: FxHashMap<GroupKey, Group>,
-    /// The group and the position of each task that is in one.
+    /// Each grouped task's group and queue position.
     of_task: FxHashMap<u32, (GroupKey, u64)>,
     order: BTreeSet<Position>,
     /// Tasks that were queued since the last call of [`FileGroups::take_new`].
@@ -64,8 +64,8 @@ impl FileGroups {
         self.new.push(task);
     }
 
-    /// Returns the tasks whose inputs have yet to be inspected. Some may have been removed or
-    /// replaced.
+    /// Removes and returns the tasks whose inputs have yet to be inspected. Some entries may be
+    /// stale, because the task was removed or its index reused.
     pub fn take_new(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.new)
     }
@@ -119,26 +119,26 @@ impl FileGroups {
     }
 
     /// Returns the group with the highest ratio of waiting to leased tasks, among the groups with
-    /// the same person and priority as `beside`.
-    pub fn least_served(&self, beside: GroupKey) -> Option<&Group> {
+    /// the same person and priority as `reference`.
+    pub fn least_served(&self, reference: GroupKey) -> Option<&Group> {
         let GroupKey {
             person, priority, ..
-        } = beside;
-        let least = Position {
+        } = reference;
+        let range_start = Position {
             person,
             priority,
             waiting_per_lease: Reverse(u64::MAX),
             first_position: 0,
             file: 0,
         };
-        let first = self.order.range(least..).next()?;
+        let first = self.order.range(range_start..).next()?;
         let key = GroupKey {
             person,
             priority,
             file: first.file,
         };
-        let is_beside = (first.person, first.priority) == (person, priority);
-        self.groups.get(&key).filter(|_| is_beside)
+        let is_same_tier = (first.person, first.priority) == (person, priority);
+        self.groups.get(&key).filter(|_| is_same_tier)
     }
 
     /// Notes that a task has left its queue.
@@ -150,7 +150,7 @@ impl FileGroups {
         }
     }
 
-    /// Notes that a child has got a task.
+    /// Records that a task was leased.
     pub fn begin_lease(&mut self, task: u32) {
         if let Some(key) = self.key_of(task) {
             self.change(key, |group| group.leased += 1);
@@ -164,7 +164,7 @@ impl FileGroups {
         Some(key)
     }
 
-    /// Forgets a task that neither waits nor is leased.
+    /// Removes a task from its group. The task must be neither queued nor leased.
     pub fn forget(&mut self, task: u32) {
         if let Some((key, _)) = self.of_task.remove(&task) {
             self.change(key, |group| group.tasks -= 1);

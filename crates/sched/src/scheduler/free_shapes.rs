@@ -1,11 +1,16 @@
 //! Tracks where a task could start immediately.
 //!
-//! A parent counts the free resources of a worker itself. It cannot do that for a site: the site
-//! also serves other masters, and 40 GB that are free on ten workers do not fit a task of 8 GB. So a
-//! foreman reports its **free shapes**, which are the unreserved resources of single workers.
+//! A parent can compute a directly connected worker's free resources from its own leases. That does
+//! not work for a site, which also serves other masters, and whose free resources are fragmented:
+//! ten workers with 4 GB free each cannot run an 8 GB task. A foreman therefore reports its **free
+//! shapes**, the free and unreserved resources of individual workers.
 //!
-//! The sum of a site's resources only limits how many tasks are leased to the site, so that its
-//! foreman has tasks of each project to choose from. The reported shapes decide where a task moves.
+//! A site's total resources only limit how many tasks are leased to it, so that its foreman has
+//! tasks from each project to choose from. The reported shapes decide where a waiting task is
+//! moved.
+//!
+//! A class is a queue of tasks with equal requirements. A step is a group of classes that differ
+//! only slightly in size.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +26,7 @@ use super::resource_sum::ResourceSum;
 use super::{ChildId, ChildKind, ClassId, Scheduler};
 use crate::SmallMap;
 
-/// The number of workers that have each amount of free resources.
+/// A histogram that maps an amount of free resources to a number of workers.
 #[derive(Clone, Debug, Default)]
 pub struct FreeShapes(SmallMap<ResourceSum, u32>);
 
@@ -46,24 +51,24 @@ impl FreeShapes {
         self.0.is_empty()
     }
 
-    /// Returns the shapes for a report. If there are too many, each resource in turn selects its
-    /// largest shapes.
+    /// Returns the shapes to report. If there are too many, keeps an equal number of the largest by
+    /// GPUs, memory, disk and cores.
     pub fn largest(&self) -> Vec<FreeShape> {
         let mut shapes = Vec::from_iter(
             self.0
                 .iter()
                 .map(|(shape, count)| shape.to_free_shape(*count)),
         );
-        let measures: [fn(&FreeShape) -> u64; 4] = [
+        let dimensions: [fn(&FreeShape) -> u64; 4] = [
             |shape| shape.gpus_milli,
             |shape| shape.memory_bytes,
             |shape| shape.disk_bytes,
             |shape| shape.cores_milli,
         ];
         if shapes.len() > FREE_SHAPES_MAX {
-            for (turn, measure) in measures.iter().enumerate() {
-                let rest = &mut shapes[turn * FREE_SHAPES_MAX / measures.len()..];
-                rest.sort_unstable_by_key(|shape| Reverse((measure(shape), *shape)));
+            for (index, dimension) in dimensions.iter().enumerate() {
+                let rest = &mut shapes[index * FREE_SHAPES_MAX / dimensions.len()..];
+                rest.sort_unstable_by_key(|shape| Reverse((dimension(shape), *shape)));
             }
             shapes.truncate(FREE_SHAPES_MAX);
         }
@@ -75,11 +80,11 @@ impl FreeShapes {
     }
 
     fn slots(&self, request: &Request) -> u32 {
-        let each = self
+        let slot_counts = self
             .0
             .iter()
             .map(|(shape, count)| shape.slots(request).saturating_mul(*count));
-        each.fold(0, u32::saturating_add)
+        slot_counts.fold(0, u32::saturating_add)
     }
 
     fn add(&mut self, shape: ResourceSum, workers: u32) {
@@ -90,16 +95,17 @@ impl FreeShapes {
     }
 }
 
-/// What a foreman has reported on its present link.
+/// A foreman's latest report on its current link.
 #[derive(Debug, Default)]
 pub(super) struct SiteReport {
-    /// The tasks that wait for a slot there.
+    /// The tasks that wait for a slot at the site.
     pub waiting: BTreeMap<MasterId, Vec<TaskKey>>,
     /// For each person, the project and the total resources of their tasks in `waiting`.
     pub waiting_by_person: BTreeMap<u32, (MasterId, ResourceSum)>,
-    /// False for an earlier release, whose free cores stand for one shape with unlimited memory.
+    /// False if the foreman runs an earlier release that reports only free cores. Those are treated
+    /// as one shape with unlimited memory.
     pub has_shapes: bool,
-    /// Whether reservations have yet to look at the last report.
+    /// Whether the `reservation` module has yet to process this report.
     pub is_new: bool,
     /// The reported shapes, minus the tasks in `claims`.
     free: FreeShapes,
@@ -129,8 +135,8 @@ impl SiteReport {
 }
 
 impl Scheduler {
-    /// Replaces what a foreman has reported about one master. `unfit` has the classes of the
-    /// templates that the frame names.
+    /// Applies a foreman's report for one master. `unfit` lists the classes that, according to the
+    /// report, cannot use the free shapes.
     pub fn set_backlog(&mut self, child: ChildId, frame: &Backlog, unfit: &[ClassId]) {
         let Some(number) = self.children.find(child) else {
             return;
@@ -143,7 +149,8 @@ impl Scheduler {
         let keys = frame.tasks.iter().map(|&task| TaskKey { master, task });
         let tasks = Vec::from_iter(keys.filter_map(|key| self.task_at(key, number)));
         for task in &tasks {
-            // The time that a task waits for a slot says nothing about the link.
+            // Stop timing this task's download, because its wait for a slot would distort the
+            // link's measured speed.
             self.estimates.stop_measuring(self.now, *task);
         }
         let site = self.children.get_mut(number).report.get_or_insert_default();
@@ -179,16 +186,16 @@ impl Scheduler {
         }
     }
 
-    /// Returns the free, unreserved shapes at any depth, and the classes among `known` that fit one
+    /// Returns the free, unreserved shapes at any depth, and the classes among `classes` that fit one
     /// of these shapes but could not start there.
     pub fn free_shapes(
         &mut self,
-        known: impl Iterator<Item = ClassId>,
+        classes: impl Iterator<Item = ClassId>,
     ) -> (FreeShapes, BTreeSet<ClassId>) {
         let mut open = self.open_children_with_shapes();
         open.sort_unstable_by_key(|(child, free)| (Reverse(free.0.keys().last()), *child));
-        // A worker is reserved only when a later task is about to take it. That would happen to the
-        // emptiest workers as soon as a parent sent such a task.
+        // Leave out the emptiest workers that blocked classes still need. Workers are reserved
+        // lazily, so these would be reserved as soon as a parent sent a task for them.
         for class in self.pass.blocked.clone() {
             let mut missing = self
                 .startable_count(class)
@@ -201,18 +208,18 @@ impl Scheduler {
                 !is_needed
             });
         }
-        let mut all = FreeShapes::default();
+        let mut combined = FreeShapes::default();
         for (shape, count) in open.iter().rev().flat_map(|(_, free)| free.0.iter()) {
-            all.add(shape, *count);
+            combined.add(shape, *count);
         }
-        let unfit = known.take_while(|_| !all.is_empty()).filter(|class| {
-            all.holds(&self.classes.get(class.0).spec.request)
+        let unfit = classes.take_while(|_| !combined.is_empty()).filter(|class| {
+            combined.holds(&self.classes.get(class.0).spec.request)
                 && open
                     .iter()
                     .all(|(child, _)| self.startable_at(class.0, *child) == 0)
         });
         let unfit = unfit.collect();
-        (all, unfit)
+        (combined, unfit)
     }
 
     /// Returns the children that can be given work and have free, unreserved shapes.
@@ -255,8 +262,8 @@ impl Scheduler {
                         resources: *worker,
                         time,
                     });
-                    if !largest.iter().any(|known| size.fits(known)) {
-                        largest.retain(|known| !known.fits(&size));
+                    if !largest.iter().any(|existing| size.fits(existing)) {
+                        largest.retain(|existing| !existing.fits(&size));
                         let is_full = largest.len() == FREE_SHAPES_MAX;
                         let merged = largest.pop_if(|_| is_full).unwrap_or_default();
                         largest.push(size.max_each(merged));
@@ -267,7 +274,7 @@ impl Scheduler {
         largest
     }
 
-    /// Returns the number of tasks of a class that would start at once at a child.
+    /// Returns how many tasks of a class could start immediately at a child.
     pub(super) fn startable_at(&mut self, class: u32, child: u32) -> u32 {
         if !self.could_run(class, self.children.get(child)) {
             return 0;
@@ -310,7 +317,7 @@ impl Scheduler {
             || reports.any(|site| !site.free.is_empty())
     }
 
-    /// Forgets what a child has reported on a link that is lost.
+    /// Discards a foreman's report after its link was lost.
     pub(super) fn forget_report(&mut self, number: u32) {
         let child = self.children.get_mut(number);
         if child.kind == ChildKind::Foreman {

@@ -1,6 +1,9 @@
-//! Distinguishes a host that cannot run a class of tasks from tasks that fail everywhere (S2).
+//! Distinguishes a faulty host from tasks that fail everywhere, so that a host's fault fails no
+//! task that another host could run (guarantee S2).
 //!
-//! The evidence is kept for each child and class. To a master, a whole site is one host.
+//! Evidence is kept for each pair of a child (worker or foreman) and a class (tasks with equal
+//! requirements). A master treats a whole site as one host. A host is good for a class if a task of
+//! that class has worked on it.
 //!
 //! ```text
 //!             a failure streak, and another host may do better          back-off over
@@ -10,10 +13,10 @@
 //!     the class works there; a moved task fails at a good host, too; no host is left
 //! ```
 //!
-//! A task that fails immediately is moved if another host may do better. The first host is excluded
-//! only briefly until a moved task succeeds, which proves that the host is faulty. If the tasks
-//! fail on all hosts, no host is excluded and the failures are accepted. A broken command therefore
-//! fails as quickly as on a single host.
+//! A task that fails immediately is moved, that is, retried elsewhere, if another host may do
+//! better. The first host is excluded only briefly until a moved task succeeds, which proves that
+//! the host is faulty. If the tasks fail on all hosts, no host is excluded and the failures are
+//! accepted. A broken command therefore fails as quickly as on a single host.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,7 +32,7 @@ use muster_proto::{MasterId, Span, TaskKey, Time};
 use super::child::Child;
 use super::{ChildId, ChildKind, Scheduler};
 
-/// An attempt ("run") that has finished on the child that holds its task.
+/// A finished attempt, as input to `Scheduler::judge_host`.
 #[derive(Clone, Copy, Debug)]
 pub struct HostRun<'a> {
     /// The result that the child reported.
@@ -38,19 +41,19 @@ pub struct HostRun<'a> {
     pub template: &'a Template,
     /// The task's own arguments and inputs.
     pub body: &'a TaskBody,
-    /// The moves that the caller may make.
+    /// Where the caller may move the task.
     pub scope: MoveScope,
 }
 
-/// The moves that a parent may make.
+/// Where a parent may move a failed task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveScope {
     /// This parent may not start the task again.
     None,
-    /// A foreman's moves. The foreman leaves the last move to the master, unless it has a good
-    /// host.
+    /// Within a foreman's site. The foreman leaves the task's last permitted move to the master,
+    /// unless the site has a good host.
     Site,
-    /// A master's moves.
+    /// Anywhere in the project. Used by masters.
     Project,
 }
 
@@ -68,7 +71,8 @@ pub enum HostVerdict {
 /// The evidence about whether one class works on one child.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct HostRecord {
-    /// The submit of the last task that has worked there. Submits of one program share a class.
+    /// `Some` once a task has worked on this child, with that task's submit. The submit matters
+    /// because several submits of one program share a class.
     works_for: Option<Option<SubmitKey>>,
     /// The number of failures that the host may have caused since a task last worked.
     failures: u32,
@@ -76,7 +80,7 @@ pub(super) struct HostRecord {
     is_failing: bool,
     /// Whether the child is a worker, or a site that has not tried a second host for a task.
     has_no_good_host: bool,
-    /// Whether a task that has failed there has succeeded elsewhere since.
+    /// Whether a task that failed on this child has since succeeded elsewhere.
     is_proven: bool,
     exclusions: u32,
     excluded_until: Option<Time>,
@@ -96,9 +100,9 @@ impl HostRecord {
 #[derive(Debug, Default)]
 pub(super) struct HostFaults {
     moved: BTreeMap<TaskKey, MovedTask>,
-    /// The end of each exclusion, with its child and class. Some may be over already.
+    /// When each exclusion ends, with its child and class. Entries may be stale.
     exclusions: BTreeSet<(Time, ChildId, u32)>,
-    /// The sites whose pools have spare capacity and report no obstacle. Some sites may have left.
+    /// The sites that could start more workers. Entries may be stale.
     pool_sites: BTreeSet<ChildId>,
     /// The end of each wait for a site in `pool_sites`, with the waiting class. The class may no
     /// longer exist.
@@ -122,12 +126,12 @@ struct FailureReport {
     owner: MasterId,
     category: u32,
     at: Time,
-    /// Whether the host is excluded, or its fault proven.
+    /// Whether the status shows this report, because the host is excluded or its fault is proven.
     is_shown: bool,
     failure: HostFailure,
 }
 
-/// How a run has ended, as far as it concerns its host.
+/// What an attempt's result suggests about its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Symptom {
     /// The task succeeded, or ran for a long time.
@@ -142,7 +146,7 @@ enum Symptom {
     Unrelated,
 }
 
-/// How well a child suits a moved task; the best comes first.
+/// How promising a child is for a moved task, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Prospect {
     Good,
@@ -152,7 +156,7 @@ enum Prospect {
     Tried,
 }
 
-/// A class and the number of a child.
+/// A class and a child, which together identify a `HostRecord`.
 #[derive(Clone, Copy)]
 struct Place {
     class: u32,
@@ -160,47 +164,48 @@ struct Place {
 }
 
 impl Scheduler {
-    /// Notes what an attempt shows about its host, and decides whether its task moves. The lease
-    /// stays.
+    /// Records what an attempt shows about its host, and decides whether to move the task. Does not
+    /// end the lease.
     pub fn judge_host(&mut self, now: Time, key: TaskKey, run: HostRun<'_>) -> HostVerdict {
         let task = self.tasks.find(key).map(|task| self.tasks.get(task));
         let Some((class, child)) = task.and_then(|task| Some((task.class, task.state.child()?)))
         else {
             return HostVerdict::Undecided;
         };
-        let (place, submit) = (Place { class, child }, run.template.submit);
+        let (pair, submit) = (Place { class, child }, run.template.submit);
         let symptom = self.symptom_of(class, run);
         if symptom != Symptom::Works && self.moves_of(key) > 0 {
-            // A retry keeps away from this host, too.
+            // Remember this host even if the task is not moved again, so that an ordinary retry
+            // also avoids it.
             self.note_tried(key, child);
         }
         if symptom == Symptom::Works || run.ran.kind_works_here {
-            self.note_working(place, submit);
+            self.note_working(pair, submit);
         }
         if run.ran.result.is_ok() {
             self.prove_faults(now, key, class);
             return HostVerdict::Works;
         }
-        let works = self.record(place).works_for == Some(submit);
+        let has_worked_here = self.record(pair).works_for == Some(submit);
         match symptom {
             Symptom::Unrelated => return HostVerdict::Undecided,
             Symptom::Works => return HostVerdict::Works,
-            Symptom::AtOnce if works => {
+            Symptom::AtOnce if has_worked_here => {
                 self.clear_unproven_faults(key, class);
                 return HostVerdict::Works;
             }
             Symptom::AtOnce | Symptom::CannotStart | Symptom::LacksProgramLate => {}
         }
-        self.count_failure(place, symptom, works);
+        self.count_failure(pair, symptom, has_worked_here);
         let is_worker = self.children.get(child).kind == ChildKind::Worker;
-        self.record(place).has_no_good_host |= is_worker || run.ran.moves == 0;
+        self.record(pair).has_no_good_host |= is_worker || run.ran.moves == 0;
         self.note_moves(key, run.ran.moves);
-        if self.try_move(now, key, place, symptom, run) {
+        if self.try_move(now, key, pair, symptom, run) {
             return HostVerdict::Move;
         }
-        if works {
+        if has_worked_here {
             self.clear_unproven_faults(key, class);
-        } else if self.give_last_move_to_site(key, place, symptom, run) {
+        } else if self.give_last_move_to_site(key, pair, symptom, run) {
             return HostVerdict::Move;
         } else if run.scope == MoveScope::Project {
             self.withdraw_reports(key, class);
@@ -216,7 +221,7 @@ impl Scheduler {
             .map_or(0, |moved| moved.moves)
     }
 
-    /// Records how many times other parents have moved a task.
+    /// Records how many times the task has been moved by other schedulers.
     pub fn note_moves(&mut self, key: TaskKey, moves: u8) {
         if moves > 0 {
             let moved = self.moved_task(key);
@@ -256,8 +261,8 @@ impl Scheduler {
         }
     }
 
-    /// Whether a site that has no workers, and where the class has not failed, can start workers
-    /// for the class.
+    /// Returns whether it is worth waiting for another site: one that has no workers yet, can start
+    /// some, and has not failed this class.
     fn awaits_site(&self, class: u32) -> bool {
         let until = self.classes.get(class).awaits_site_until;
         if until.is_some_and(|until| until <= self.now) {
@@ -277,8 +282,8 @@ impl Scheduler {
 
     /// Returns the children at which no worker should start for a class, because it fails there.
     pub(super) fn failing_children(&self, class: u32) -> impl Iterator<Item = &Child> {
-        // Include children with only a few failures. Otherwise, no pool might learn about the tasks
-        // that avoid those children.
+        // While a site is awaited, also include children with only a few failures. Otherwise no
+        // worker pool might learn about the tasks that avoid those children.
         let has_failed = move |child: &&Child| {
             let record = child.host_records.get(class);
             record.is_some_and(|record| record.failures > 0 && record.works_for.is_none())
@@ -286,8 +291,8 @@ impl Scheduler {
         let is_awaited = self.has_moved_tasks() && self.awaits_site(class);
         let avoided = is_awaited.then(|| self.children.iter().filter(has_failed));
         let exclusions = self.host_faults.exclusions.iter();
-        let of_class = exclusions.filter(move |(.., known)| *known == class);
-        let excluded = of_class.filter_map(move |(until, child, _)| {
+        let class_exclusions = exclusions.filter(move |(.., excluded_class)| *excluded_class == class);
+        let excluded = class_exclusions.filter_map(move |(until, child, _)| {
             let child = self.children.get(self.children.find(*child)?);
             (Self::failing_until(class, child) == Some(*until)).then_some(child)
         });
@@ -296,21 +301,21 @@ impl Scheduler {
 
     /// Whether a task avoids a child, because the task was moved and a better child exists.
     pub(super) fn prefers_other_host(&self, task: u32, child: u32) -> bool {
-        let known = self.tasks.get(task);
-        let Some(moved) = self.host_faults.moved.get(&known.key) else {
+        let entry = self.tasks.get(task);
+        let Some(moved) = self.host_faults.moved.get(&entry.key) else {
             return false;
         };
-        let prospect = prospect_of(known.class, self.children.get(child), moved);
-        // An untested host is worth a try while the task has another move.
+        let prospect = prospect_of(entry.class, self.children.get(child), moved);
+        // Accept an untested host only if the task still has a move left in case it fails there.
         if prospect == Prospect::Good || prospect == Prospect::Untested && moved.moves < MOVES_MAX {
             return false;
         }
-        if prospect > Prospect::Untested && self.awaits_site(known.class) {
+        if prospect > Prospect::Untested && self.awaits_site(entry.class) {
             return true;
         }
         self.children.iter().any(|other| {
-            prospect_of(known.class, other, moved) < prospect
-                && self.could_run(known.class, other)
+            prospect_of(entry.class, other, moved) < prospect
+                && self.could_run(entry.class, other)
                 && !self.is_too_large(task, other.number)
         })
     }
@@ -363,29 +368,30 @@ impl Scheduler {
         };
         let wall = run.ran.measured.wall;
         let category = self.categories.get(self.classes.get(class).category);
-        let is_early = (category.run_times.recent()).is_none_or(|usual| wall + wall < usual);
-        let is_at_once = wall < ALWAYS_IMMEDIATE_BELOW || wall < AT_ONCE_MAX && is_early;
+        let is_early = (category.run_times.recent()).is_none_or(|typical| wall + wall < typical);
+        let is_immediate = wall < ALWAYS_IMMEDIATE_BELOW || wall < AT_ONCE_MAX && is_early;
         let mut symptom = symptom_of_failure(failure);
         if symptom == Symptom::AtOnce && MissingPart::is_software(&run.ran.stderr.tail) {
             symptom = Symptom::CannotStart;
         }
-        match (symptom, is_at_once) {
+        match (symptom, is_immediate) {
             (Symptom::CannotStart, false) => Symptom::LacksProgramLate,
             (_, false) => Symptom::Works,
-            // A batch system runs a job's script once, whatever its exit code.
+            // Never move a batch job, because a batch system runs a job's script only once,
+            // whatever its exit code.
             _ if run.template.batch_job.is_some() || run.ran.is_interrupted() => Symptom::Unrelated,
             (symptom, true) => symptom,
         }
     }
 
-    fn count_failure(&mut self, place: Place, symptom: Symptom, works: bool) {
-        let running = self.children.get(place.child).running_count(place.class);
-        let record = self.record(place);
+    fn count_failure(&mut self, pair: Place, symptom: Symptom, has_worked_here: bool) {
+        let running = self.children.get(pair.child).running_count(pair.class);
+        let record = self.record(pair);
         record.failures += 1;
         record.refusals = 0;
-        // Immediate failures arrive before the first success. On a good host, the other tasks are
-        // still running.
-        record.is_failing |= if symptom == Symptom::CannotStart && !works {
+        // Require more failures than running tasks. Immediate failures arrive before the first
+        // success, so a good host may just be busy with the tasks that work.
+        record.is_failing |= if symptom == Symptom::CannotStart && !has_worked_here {
             record.failures >= FAILED_STARTS_MIN
         } else {
             record.failures >= FAILURES_MIN && record.failures > running
@@ -397,7 +403,7 @@ impl Scheduler {
         &mut self,
         now: Time,
         key: TaskKey,
-        place: Place,
+        pair: Place,
         symptom: Symptom,
         run: HostRun<'_>,
     ) -> bool {
@@ -405,36 +411,37 @@ impl Scheduler {
             is_failing,
             is_proven,
             ..
-        } = *self.record(place);
-        // The master waits for another worker rather than let a proven fault fail the queue.
+        } = *self.record(pair);
+        // If the fault is proven, a master always requeues the task. Waiting for another worker is
+        // better than letting this host fail the whole queue.
         let must_move = is_proven && run.scope == MoveScope::Project;
-        if !must_move && !self.has_better_host(now, place, symptom) {
+        if !must_move && !self.has_better_host(now, pair, symptom) {
             return false;
         }
-        self.report_failure(now, place, run);
+        self.report_failure(now, pair, run);
         if is_failing {
-            self.exclude_host(now, place);
+            self.exclude_host(now, pair);
         }
-        let awaits_site = symptom == Symptom::CannotStart && self.awaits_site(place.class);
+        let awaits_site = symptom == Symptom::CannotStart && self.awaits_site(pair.class);
         let moves = self.moves_of(key);
         let may_move = match run.scope {
             MoveScope::None => false,
             MoveScope::Site if moves == MOVES_MAX - 1 => {
-                self.has_better_host(now, place, Symptom::LacksProgramLate)
+                self.has_better_host(now, pair, Symptom::LacksProgramLate)
             }
             MoveScope::Site | MoveScope::Project => moves < MOVES_MAX || must_move,
         };
-        if !may_move || !must_move && !awaits_site && !self.has_untried_host(key, place) {
+        if !may_move || !must_move && !awaits_site && !self.has_untried_host(key, pair) {
             return false;
         }
         if awaits_site {
-            self.show_report(place);
-            let class = self.classes.get_mut(place.class);
+            self.show_report(pair);
+            let class = self.classes.get_mut(pair.class);
             let until = *class.awaits_site_until.get_or_insert(now + SITE_WAIT_MAX);
-            self.host_faults.site_waits.insert((until, place.class));
+            self.host_faults.site_waits.insert((until, pair.class));
         }
         self.moved_task(key).moves = moves.saturating_add(1);
-        self.note_tried(key, place.child);
+        self.note_tried(key, pair.child);
         true
     }
 
@@ -443,13 +450,13 @@ impl Scheduler {
     fn give_last_move_to_site(
         &mut self,
         key: TaskKey,
-        place: Place,
+        pair: Place,
         symptom: Symptom,
         run: HostRun<'_>,
     ) -> bool {
         let is_given = run.scope == MoveScope::Project
             && symptom == Symptom::CannotStart
-            && self.children.get(place.child).kind == ChildKind::Foreman
+            && self.children.get(pair.child).kind == ChildKind::Foreman
             && run.ran.moves == MOVES_MAX - 1
             && self.moves_of(key) < MOVES_MAX;
         if is_given {
@@ -460,27 +467,27 @@ impl Scheduler {
 
     fn note_tried(&mut self, key: TaskKey, child: u32) {
         let child = self.children.get(child);
-        let left = (child.id, child.host_id);
+        let host = (child.id, child.host_id);
         let moved = self.moved_task(key);
-        if !moved.left.contains(&left) {
-            moved.left.push(left);
+        if !moved.left.contains(&host) {
+            moved.left.push(host);
         }
     }
 
     /// Whether another host may be able to run a class that failed with `symptom`. If all hosts
     /// fail, the unproven exclusions are lifted.
-    fn has_better_host(&mut self, now: Time, place: Place, symptom: Symptom) -> bool {
-        let class = place.class;
+    fn has_better_host(&mut self, now: Time, pair: Place, symptom: Symptom) -> bool {
+        let class = pair.class;
         if now < self.classes.get(class).fails_everywhere_until {
             return false;
         }
         if symptom == Symptom::CannotStart && self.awaits_site(class) {
             return true;
         }
-        let own = self.children.get(place.child).host_id;
+        let failed_host_id = self.children.get(pair.child).host_id;
         let record_of = |child: &Child| child.host_records.get(class).copied().unwrap_or_default();
         let mut others = (self.children.iter())
-            .filter(|other| other.host_id != own && !record_of(other).is_failing)
+            .filter(|other| other.host_id != failed_host_id && !record_of(other).is_failing)
             .filter(|other| {
                 self.could_run(class, other) && record_of(other).refusals < REFUSALS_MAX
             })
@@ -493,8 +500,9 @@ impl Scheduler {
             });
         }
         drop(others);
-        let undecided = self.undecided_sites(place);
-        // The class does not fail everywhere while a site still tries hosts.
+        let undecided = self.undecided_sites(pair);
+        // Do not conclude that the class fails everywhere while another site is still trying its
+        // hosts.
         if !undecided.is_empty() && symptom != Symptom::AtOnce {
             let reopens = symptom == Symptom::CannotStart;
             if reopens {
@@ -504,8 +512,9 @@ impl Scheduler {
             }
             return reopens;
         }
-        if self.record(place).is_failing && self.record(place).has_no_good_host {
-            // The search looks at every child, so it is not repeated for each failure.
+        if self.record(pair).is_failing && self.record(pair).has_no_good_host {
+            // Cache the conclusion, because the search visits every child and should not run for
+            // each failure.
             self.classes.get_mut(class).fails_everywhere_until = now + SEARCH_INTERVAL;
             for child in self.children.numbers() {
                 let record = self.children.get(child).host_records.get(class);
@@ -517,48 +526,49 @@ impl Scheduler {
         false
     }
 
-    /// Returns the other sites that fail a class, but still try further hosts.
-    fn undecided_sites(&self, own: Place) -> Vec<u32> {
-        let class = own.class;
+    /// Returns the other sites at which the class is failing, but which are still trying further
+    /// hosts.
+    fn undecided_sites(&self, current: Place) -> Vec<u32> {
+        let class = current.class;
         let is_undecided = |record: &HostRecord| record.is_failing && !record.has_no_good_host;
         let others = self
             .children
             .iter()
-            .filter(|other| other.number != own.child);
+            .filter(|other| other.number != current.child);
         let sites = others.filter(|other| other.host_records.get(class).is_some_and(is_undecided));
         sites.map(|site| site.number).collect()
     }
 
     /// Whether a host on which the task has not failed could run it.
-    fn has_untried_host(&self, key: TaskKey, place: Place) -> bool {
-        let own = self.children.get(place.child).host_id;
-        let left = self
+    fn has_untried_host(&self, key: TaskKey, pair: Place) -> bool {
+        let failed_host_id = self.children.get(pair.child).host_id;
+        let tried_hosts = self
             .host_faults
             .moved
             .get(&key)
             .map_or(&[][..], |moved| &moved.left);
         let task = self.tasks.find(key);
         self.children.iter().any(|other| {
-            other.host_id != own
+            other.host_id != failed_host_id
                 && !task.is_some_and(|task| self.is_too_large(task, other.number))
-                && left.iter().all(|(_, host)| *host != other.host_id)
-                && self.could_run(place.class, other)
+                && tried_hosts.iter().all(|(_, host)| *host != other.host_id)
+                && self.could_run(pair.class, other)
         })
     }
 
     /// Excludes a child, and the other workers on its host, from a class.
-    fn exclude_host(&mut self, now: Time, place: Place) {
-        let record = self.record(place);
-        let pause = if record.is_proven {
+    fn exclude_host(&mut self, now: Time, pair: Place) {
+        let record = self.record(pair);
+        let duration = if record.is_proven {
             EXCLUSION_MAX
         } else if record.excluded_until.is_some() {
-            // The failed task was leased before the exclusion began.
+            // Do not extend the exclusion, because the failed task was leased before it began.
             return;
         } else {
             Span(EXCLUSION_MIN.0 << (2 * record.exclusions.min(8))).min(EXCLUSION_MAX)
         };
         record.exclusions += 1;
-        let (class, host) = (place.class, self.children.get(place.child).host_id);
+        let (class, host) = (pair.class, self.children.get(pair.child).host_id);
         for number in self.children.numbers() {
             let child = self.children.get_mut(number);
             if child.host_id == host {
@@ -566,49 +576,51 @@ impl Scheduler {
                 let record = child
                     .host_records
                     .or_insert_with(class, HostRecord::default);
-                record.excluded_until = Some(now + pause);
-                (self.host_faults.exclusions).insert((now + pause, child.id, class));
+                record.excluded_until = Some(now + duration);
+                (self.host_faults.exclusions).insert((now + duration, child.id, class));
             }
         }
-        self.show_report(place);
+        self.show_report(pair);
     }
 
-    fn lift_exclusion(&mut self, place: Place) {
-        if self.record(place).excluded_until.take().is_some() {
-            self.children.change(place.child, |child| {
-                child.excluded.remove(&place.class);
+    fn lift_exclusion(&mut self, pair: Place) {
+        if self.record(pair).excluded_until.take().is_some() {
+            self.children.change(pair.child, |child| {
+                child.excluded.remove(&pair.class);
             });
             self.host_faults.has_lifted = true;
         }
     }
 
     /// Notes that a task of this submit works at a child.
-    fn note_working(&mut self, place: Place, submit: Option<SubmitKey>) {
-        let record = *self.record(place);
-        // A report may be older than the class: the host was repaired between two submits.
+    fn note_working(&mut self, pair: Place, submit: Option<SubmitKey>) {
+        let record = *self.record(pair);
+        // Also clear on the class's first success, because a report may be left over from an
+        // earlier submit, before the host was repaired.
         if record.failures > 0 || record.excluded_until.is_some() || record.works_for.is_none() {
-            self.clear_suspicion(place);
+            self.clear_suspicion(pair);
         }
-        *self.record(place) = HostRecord {
+        *self.record(pair) = HostRecord {
             works_for: Some(submit),
             ..HostRecord::default()
         };
-        let class = self.classes.get_mut(place.class);
+        let class = self.classes.get_mut(pair.class);
         (class.fails_everywhere_until, class.awaits_site_until) = (Time(0), None);
     }
 
     /// Records that a moved task has succeeded, which proves that its earlier hosts were at fault.
     fn prove_faults(&mut self, now: Time, key: TaskKey, class: u32) {
-        for place in self.earlier_places(key, class) {
-            let record = self.record(place);
+        for pair in self.earlier_places(key, class) {
+            let record = self.record(pair);
             let is_new = record.is_failing && record.has_no_good_host && !record.is_proven;
             record.is_proven |= is_new;
-            // If the host has run other tasks since, the failure may have been the task's own.
+            // Show the report only if no task has worked on the host since. Otherwise the task
+            // itself may have been at fault.
             if record.failures > 0 {
-                self.show_report(place);
+                self.show_report(pair);
             }
             if is_new {
-                self.exclude_host(now, place);
+                self.exclude_host(now, pair);
             }
         }
     }
@@ -616,11 +628,11 @@ impl Scheduler {
     /// Clears the suspicion on a moved task's earlier hosts, because the task also fails on a good
     /// host.
     fn clear_unproven_faults(&mut self, key: TaskKey, class: u32) {
-        for place in self.earlier_places(key, class) {
-            let record = self.record(place);
+        for pair in self.earlier_places(key, class) {
+            let record = self.record(pair);
             if !record.is_proven {
                 (record.failures, record.is_failing) = (0, false);
-                self.clear_suspicion(place);
+                self.clear_suspicion(pair);
             }
         }
     }
@@ -628,9 +640,9 @@ impl Scheduler {
     /// Hides the unproven reports about a task's earlier hosts, because the task failed despite
     /// being moved.
     fn withdraw_reports(&mut self, key: TaskKey, class: u32) {
-        for place in self.earlier_places(key, class) {
-            if !self.record(place).is_proven
-                && let Some(at) = self.find_report(place)
+        for pair in self.earlier_places(key, class) {
+            if !self.record(pair).is_proven
+                && let Some(at) = self.find_report(pair)
             {
                 self.host_faults.reports[at].is_shown = false;
             }
@@ -638,29 +650,29 @@ impl Scheduler {
     }
 
     /// Ends the exclusion of a child, and removes its failure report.
-    fn clear_suspicion(&mut self, place: Place) {
-        self.lift_exclusion(place);
-        if let Some(at) = self.find_report(place) {
+    fn clear_suspicion(&mut self, pair: Place) {
+        self.lift_exclusion(pair);
+        if let Some(at) = self.find_report(pair) {
             self.host_faults.reports.remove(at);
         }
     }
 
     fn earlier_places(&self, key: TaskKey, class: u32) -> Vec<Place> {
-        let left = self.host_faults.moved.get(&key).into_iter();
-        let children = left.flat_map(|moved| &moved.left);
-        let known = children.filter_map(|(child, _)| self.children.find(*child));
-        known.map(|child| Place { class, child }).collect()
+        let moved_task = self.host_faults.moved.get(&key).into_iter();
+        let children = moved_task.flat_map(|moved| &moved.left);
+        let child_numbers = children.filter_map(|(child, _)| self.children.find(*child));
+        child_numbers.map(|child| Place { class, child }).collect()
     }
 
-    fn report_failure(&mut self, now: Time, place: Place, run: HostRun<'_>) {
+    fn report_failure(&mut self, now: Time, pair: Place, run: HostRun<'_>) {
         let Err(failure) = &run.ran.result else {
             return;
         };
-        let earlier = self.find_report(place);
+        let earlier = self.find_report(pair);
         let earlier = earlier.and_then(|at| self.host_faults.reports.remove(at));
         let (class, child) = (
-            self.classes.get(place.class),
-            self.children.get(place.child),
+            self.classes.get(pair.class),
+            self.children.get(pair.child),
         );
         let is_missing = matches!(failure, Failure::NotFound | Failure::NotExecutable);
         let argv = run.template.command.listed(&run.body.argv);
@@ -686,16 +698,16 @@ impl Scheduler {
         }
     }
 
-    fn show_report(&mut self, place: Place) {
-        if let Some(at) = self.find_report(place) {
+    fn show_report(&mut self, pair: Place) {
+        if let Some(at) = self.find_report(pair) {
             self.host_faults.reports[at].is_shown = true;
         }
     }
 
-    fn find_report(&self, place: Place) -> Option<usize> {
+    fn find_report(&self, pair: Place) -> Option<usize> {
         let (class, child) = (
-            self.classes.get(place.class),
-            self.children.get(place.child),
+            self.classes.get(pair.class),
+            self.children.get(pair.child),
         );
         self.host_faults.reports.iter().position(|report| {
             (report.child, report.owner, report.category)
@@ -703,9 +715,9 @@ impl Scheduler {
         })
     }
 
-    fn record(&mut self, place: Place) -> &mut HostRecord {
-        let records = &mut self.children.get_mut(place.child).host_records;
-        records.or_insert_with(place.class, HostRecord::default)
+    fn record(&mut self, pair: Place) -> &mut HostRecord {
+        let records = &mut self.children.get_mut(pair.child).host_records;
+        records.or_insert_with(pair.class, HostRecord::default)
     }
 
     fn moved_task(&mut self, key: TaskKey) -> &mut MovedTask {
@@ -720,7 +732,7 @@ fn symptom_of_failure(failure: &Failure) -> Symptom {
         | Failure::CannotStart(_)
         | Failure::NoInterpreter(_)
         | Failure::Exit(126 | 127) => Symptom::CannotStart,
-        // After an illegal instruction, the master retries the task on a newer CPU.
+        // An illegal instruction is handled separately: the master retries the task on a newer CPU.
         Failure::Signal(4) | Failure::Exit(132) => Symptom::Unrelated,
         Failure::Exit(_) | Failure::Signal(_) | Failure::OutputMissing(_) => Symptom::AtOnce,
         Failure::TimeLimit
@@ -777,7 +789,7 @@ const EXCLUSION_MAX: Span = Span::secs(600);
 const SITE_WAIT_MAX: Span = Span::secs(60);
 /// The interval between searches for a better host for a class that fails everywhere.
 const SEARCH_INTERVAL: Span = Span::secs(1);
-/// The time for which the status names a failing host.
+/// How long the status shows a failing host.
 const SHOWN_MAX: Span = Span::secs(3_600);
 /// The maximum number of failure reports that are kept for the status.
 const REPORTS_MAX: usize = 64;

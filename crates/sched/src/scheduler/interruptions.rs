@@ -1,5 +1,6 @@
-//! Interrupted tasks: the next attempt prefers the child that has the checkpoint, and avoids one
-//! that was too slow.
+//! Placement hints for interrupted tasks. The next attempt prefers the child (worker or foreman)
+//! that has the task's checkpoint, or avoids the child if the task was aborted there for being too
+//! slow.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ pub(super) enum Affinity {
 }
 
 impl Scheduler {
-    /// Notes that an attempt has ended. It keeps its slot until [`Scheduler::interrupt`].
+    /// Stops monitoring an attempt that has ended, but keeps its slot occupied until
+    /// [`Scheduler::interrupt`].
     pub fn hold_slot(&mut self, key: TaskKey) {
         if let Some(task) = self.tasks.find(key)
             && let SchedulingState::Running { child, since } = self.tasks.get(task).state
@@ -30,7 +32,8 @@ impl Scheduler {
         }
     }
 
-    /// Removes a leased task that was interrupted after `wall`, and that may be queued again.
+    /// Ends the lease of a task that was interrupted after running for `wall`, and records a hint
+    /// for its next attempt.
     pub fn interrupt(&mut self, key: TaskKey, wall: Span) {
         let Some(child) = self.child_of(key) else {
             return;
@@ -57,14 +60,14 @@ impl Scheduler {
         }
     }
 
-    /// Whether the attempt at a leased task was found to be a straggler, and is to be aborted.
+    /// Returns whether a task's attempt is being aborted as a straggler.
     pub fn is_aborted(&self, key: TaskKey) -> bool {
         let state = self.tasks.find(key).map(|task| self.tasks.get(task).state);
         matches!(state, Some(SchedulingState::Straggling { .. }))
     }
 
-    /// Returns the leases that a child is assumed to be running, which are the earliest leases of
-    /// each class.
+    /// Returns the leases that a child is assumed to be running: the earliest leases from each
+    /// queue (class).
     pub fn running_at(&self, child: ChildId) -> Vec<TaskKey> {
         let child = self
             .children
@@ -76,22 +79,22 @@ impl Scheduler {
         running.map(|task| self.tasks.get(task).key).collect()
     }
 
-    /// Returns the numbers of the tasks of [`Scheduler::running_at`].
+    /// Like [`Scheduler::running_at`], but returns indices into the task table.
     pub(super) fn running_leases(&self, child: &Child) -> Vec<u32> {
-        let mut left: BTreeMap<u32, u32> = BTreeMap::new();
+        let mut remaining: BTreeMap<u32, u32> = BTreeMap::new();
         let mut running = Vec::new();
         for task in self.tasks.iter(&child.leases) {
             let class = self.tasks.get(task).class;
-            let left = left
+            let remaining = remaining
                 .entry(class)
                 .or_insert_with(|| child.running_count(class));
-            running.extend((*left > 0).then_some(task));
-            *left = left.saturating_sub(1);
+            running.extend((*remaining > 0).then_some(task));
+            *remaining = remaining.saturating_sub(1);
         }
         running
     }
 
-    /// Returns the child that a task avoids since its interruption.
+    /// Returns the child that an interrupted task should avoid.
     pub(super) fn avoided_child(&self, key: TaskKey) -> Option<ChildId> {
         match self.affinities.get(&key)? {
             Affinity::Avoids(child) => Some(*child),

@@ -1,8 +1,9 @@
-//! Indexes the queues by the ladder of sizes (see `muster_proto::sizes`).
+//! The ladder: an index of classes by size. A class is a queue of tasks with equal requirements.
 //!
-//! Classes that differ only in their size, and whose sizes round to the same value, form a **step**.
-//! A table with 100 000 memory requests has as many classes, but only a few steps. The index finds
-//! the first class of a step that fits a free shape, without visiting the classes that are too large.
+//! Classes that differ only in their size, and whose sizes round to the same value, form a **step**
+//! (see `muster_proto::sizes`). A submit with 100 000 different memory requests has as many
+//! classes, but only a few steps. The index finds a step's first class that fits some free
+//! resources, without visiting the classes that are too large.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -14,7 +15,7 @@ use super::class::ClassSpec;
 use super::scarcity::Supply;
 use super::service_order::Rank;
 
-/// Gives each step a number, for as long as the step has classes.
+/// Assigns a reference-counted id to each step.
 #[derive(Debug, Default)]
 pub(super) struct StepNumbers {
     by_spec: BTreeMap<Arc<ClassSpec>, u32>,
@@ -24,7 +25,7 @@ pub(super) struct StepNumbers {
 }
 
 impl StepNumbers {
-    /// Returns the step of a new class.
+    /// Adds a class to its step, and returns the step's id.
     pub fn acquire(&mut self, spec: &ClassSpec) -> u32 {
         let (mut rounded, step) = (spec.clone(), spec.size().step());
         (rounded.request.resources, rounded.policy.wall_max) = (step.resources, Some(step.time));
@@ -54,7 +55,7 @@ impl StepNumbers {
 #[derive(Debug, Default)]
 pub(super) struct Ladder(BTreeMap<(Supply, u32), Step>);
 
-/// The classes of one step, in blocks of neighbouring positions.
+/// The classes in one step, grouped into blocks by queue position.
 #[derive(Debug, Default)]
 pub(super) struct Step(BTreeMap<u64, Block>);
 
@@ -101,8 +102,8 @@ impl Ladder {
 }
 
 impl Step {
-    /// Returns the classes whose sizes satisfy `fits`, in the order of service and starting at
-    /// `from`. If `fits` accepts a size, it must accept all smaller sizes.
+    /// Returns the classes whose sizes satisfy `fits`, in scheduling order and starting at `from`.
+    /// If `fits` accepts a size, it must accept all smaller sizes.
     pub fn fitting(
         &self,
         from: Bound<Rank>,
@@ -130,8 +131,8 @@ impl Step {
     }
 }
 
-/// Returns the block of a rank. A search among 100 000 classes compares at most 400 blocks, and 256
-/// classes in a block.
+/// Returns the block that contains `rank`. With 256 positions per block, a search among 100 000
+/// classes checks at most 400 blocks.
 fn block_of(rank: &Rank) -> u64 {
     rank.position / 256
 }
@@ -147,7 +148,7 @@ mod tests {
 
     #[test]
     fn the_index_finds_the_same_classes_as_a_scan() {
-        let (mut rng, mut ladder, mut all) = (Rng::new(1), Ladder::default(), BTreeMap::new());
+        let (mut rng, mut ladder, mut model) = (Rng::new(1), Ladder::default(), BTreeMap::new());
         for _ in 0..2_000 {
             let rank = Rank {
                 supply: Supply::Ample,
@@ -165,16 +166,16 @@ mod tests {
                 },
                 time: Span(rng.below(100)),
             });
-            if let Some(known) = all.remove(&rank) {
-                assert_eq!(ladder.remove(&rank), Some(known));
+            if let Some(expected) = model.remove(&rank) {
+                assert_eq!(ladder.remove(&rank), Some(expected));
             } else {
-                all.insert(rank, size);
+                model.insert(rank, size);
                 ladder.insert(rank, size);
             }
             let found = ladder
                 .steps()
                 .flat_map(|step| step.fitting(Included(rank), |size| size.fits(&free)));
-            let scanned = all.range(rank..).filter(|(_, size)| size.fits(&free));
+            let scanned = model.range(rank..).filter(|(_, size)| size.fits(&free));
             assert!(found.eq(scanned.map(|(rank, _)| *rank)));
         }
     }

@@ -1,5 +1,8 @@
-//! Answers a master's queries about leases ahead. The scheduler does not track these leases,
-//! because they occupy no slot.
+//! Queries that help a master decide whether to lease a task ahead, that is, to send it to a site
+//! before its predecessors have finished. The scheduler itself does not track these leases, because
+//! they occupy no slot.
+//!
+//! A child is a worker or foreman. A class is a queue of tasks with equal requirements.
 
 use muster_proto::task::Algorithm;
 use muster_proto::{Capabilities, TaskKey};
@@ -7,7 +10,8 @@ use muster_proto::{Capabilities, TaskKey};
 use super::{ChildId, ChildKind, ClassId, Scheduler};
 
 impl Scheduler {
-    /// Whether a child is a foreman that takes leases ahead, and can be given work.
+    /// Returns whether `child` is a foreman that supports leasing ahead and can currently be given
+    /// work.
     pub fn takes_leases_ahead(&self, child: ChildId) -> bool {
         self.children.find(child).is_some_and(|number| {
             let child = self.children.get(number);
@@ -17,9 +21,12 @@ impl Scheduler {
         })
     }
 
-    /// Whether a child may start a task of the class without asking the master. This requires that
-    /// the child can run the task and does not have slow CPUs, that the task prefers no other
-    /// child, and that no limit applies that only the master can enforce.
+    /// Returns whether a child may start a task of this class without asking the master. All of the
+    /// following must hold:
+    ///
+    /// - No limit applies that only the master can enforce.
+    /// - The task's placement algorithm prefers no other child.
+    /// - The child can run the task, and does not have slow CPUs.
     pub fn may_start_alone(&self, class: ClassId, child: ChildId) -> bool {
         let spec = &self.classes.get(class.0).spec;
         self.children.find(child).is_some_and(|number| {
@@ -40,15 +47,15 @@ impl Scheduler {
 
     /// Whether every other child that could run a class is known to be no faster than `child`.
     fn is_fastest(&self, class: u32, child: u32) -> bool {
-        let own = self.run_time_at(class, child);
+        let child_run_time = self.run_time_at(class, child);
         let mut others = self
             .children
             .iter()
             .filter(|other| other.number != child && self.could_run(class, other));
-        others.all(|other| own.is_some() && self.run_time_at(class, other.number) >= own)
+        others.all(|other| child_run_time.is_some() && self.run_time_at(class, other.number) >= child_run_time)
     }
 
-    /// Returns the highest priority of the tasks that wait for a slot which this child could give.
+    /// Returns the highest priority among the queued tasks that this child could run.
     pub fn waiting_priority(&self, child: ChildId) -> Option<i32> {
         let child = self.children.get(self.children.find(child)?);
         let ranks = self.order.open().iter().take(CLASSES_MAX);

@@ -1,13 +1,13 @@
-//! Limits that the classes of a submit share: the number of concurrent attempts, and the interval
-//! between starts.
+//! Enforces the limits that a group of tasks shares: the number of concurrent attempts (`--jobs`),
+//! and the interval between starts (`--delay`).
 //!
 //! Retries and speculative copies count like any other attempt. The interval begins when a child
 //! reports the start, because a leased task may wait for its files or for a slot.
 //!
-//! A class with limits belongs to a [`LimitGroup`]. Placement asks `limit_of` before each task. The
-//! scheduler calls `count_run` when a lease begins, `count_start` when the child reports the start,
-//! and `count_end` when the lease ends. `pacing_deadline` asks for the tick in which the next task
-//! may start.
+//! A class (a queue of tasks with equal requirements) with limits belongs to a [`LimitGroup`].
+//! Placement checks `limit_of` before each task. The scheduler calls `count_run` when a lease
+//! begins, `count_start` when the child reports the start, and `count_end` when the lease ends.
+//! `pacing_deadline` returns when the next task may start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,9 +21,10 @@ use super::{Scheduler, WaitReason};
 #[derive(Debug, Default)]
 pub(super) struct Limits {
     groups: BTreeMap<LimitGroup, GroupState>,
-    /// Tasks whose foreman may run them twice. They count twice until their lease ends.
+    /// Tasks whose foreman may run a speculative copy. They count twice until their lease ends.
     permitted: BTreeSet<TaskKey>,
-    /// Leases that count against a group that their task has joined since the lease began.
+    /// Leased tasks that `muster update` has moved to another group. They also count against that
+    /// group.
     joined: BTreeMap<TaskKey, LimitGroup>,
 }
 
@@ -31,8 +32,8 @@ pub(super) struct Limits {
 struct GroupState {
     classes: BTreeSet<u32>,
     runs: u32,
-    /// The leases whose start reports are awaited, with their children. There is usually at most
-    /// one, but adoption may add more.
+    /// Maps each leased task whose start has not been reported yet to its child. There is usually
+    /// at most one, but adopting a reconnected child's tasks may add more.
     starting: BTreeMap<u32, u32>,
     interval: Span,
     next_start: Time,
@@ -48,8 +49,8 @@ impl Limits {
         }
     }
 
-    /// Removes a class from its group. A group without classes stays until its interval is over,
-    /// because its submit may have tasks of another template.
+    /// Removes a class from its group. An empty group is kept until its interval is over, because
+    /// more of its tasks may arrive in a new class.
     pub fn remove_class(&mut self, now: Time, number: u32, spec: &ClassSpec) {
         if let Some(state) = self.state_mut(spec) {
             state.classes.remove(&number);
@@ -59,20 +60,20 @@ impl Limits {
         }
     }
 
-    /// Returns the number of further attempts that a class may have.
+    /// Returns how many more attempts of a class may be leased.
     pub fn room(&self, spec: &ClassSpec) -> u32 {
         let runs = spec.group.map_or(0, |group| self.groups[&group].runs);
         spec.leased_max
-            .map_or(u32::MAX, |most| most.saturating_sub(runs))
+            .map_or(u32::MAX, |limit| limit.saturating_sub(runs))
     }
 
-    /// Stops waiting for start reports from a child that currently cannot send them. The tasks may
-    /// be starting right now.
+    /// Stops waiting for start reports from a child that cannot send them. Restarts the interval,
+    /// because the tasks may be starting right now.
     pub fn forget_starts_at(&mut self, now: Time, child: u32) {
         for state in self.groups.values_mut() {
-            let awaited = state.starting.len();
-            state.starting.retain(|_, at| *at != child);
-            if state.starting.len() < awaited {
+            let count_before = state.starting.len();
+            state.starting.retain(|_, holder| *holder != child);
+            if state.starting.len() < count_before {
                 state.next_start = now + state.interval;
             }
         }
@@ -114,7 +115,8 @@ impl Scheduler {
         true
     }
 
-    /// Counts a task's current lease against the `--jobs` of `class`, to which an update has moved the task.
+    /// Counts a task's current lease against the `--jobs` limit of `class`, after an update has
+    /// moved the task there.
     pub fn count_lease_in(&mut self, key: TaskKey, class: super::ClassId) {
         self.limits.leave(key);
         if let Some(task) = self.tasks.find(key).map(|task| self.tasks.get(task))
@@ -142,10 +144,11 @@ impl Scheduler {
     /// Like `limit_of`, but checks only the limits of the class's group.
     pub(super) fn limit_of_group(&self, spec: &ClassSpec) -> Option<WaitReason> {
         let state = &self.limits.groups[&spec.group?];
-        if let Some(most) = spec.leased_max.filter(|most| state.runs >= *most) {
-            return Some(WaitReason::AtLimit { most });
+        if let Some(limit) = spec.leased_max.filter(|limit| state.runs >= *limit) {
+            return Some(WaitReason::AtLimit { most: limit });
         }
-        // While a start is awaited, its interval has not even begun.
+        // Also wait while a start report is pending, because the next interval begins only with
+        // that report.
         (!state.starting.is_empty() || self.now < state.next_start).then_some(WaitReason::Paced)
     }
 
@@ -157,19 +160,19 @@ impl Scheduler {
         };
         state.runs += 1;
         if let Some(interval) = spec.start_interval {
-            // A child without `START_REPORTS` never reports the start, and would block the group
-            // until the task ends. For it, the interval counts from the lease.
+            // Wait for a start report only if the child supports `START_REPORTS`. Otherwise count
+            // the interval from the lease, because the group would be blocked until the task ends.
             state.next_start = self.now + interval;
-            let reports = self
+            let reports_starts = self
                 .children
                 .get(child)
                 .capabilities
                 .contains(Capabilities::START_REPORTS);
-            state.starting.extend(reports.then_some((task, child)));
+            state.starting.extend(reports_starts.then_some((task, child)));
         }
     }
 
-    /// Begins the interval of a group whose awaited task has started.
+    /// Restarts a group's interval when its pending start is reported.
     pub(super) fn count_start(&mut self, now: Time, task: u32) {
         let spec = &self.classes.get(self.tasks.get(task).class).spec;
         if let Some(state) = self.limits.state_mut(spec)
@@ -179,10 +182,11 @@ impl Scheduler {
         }
     }
 
-    /// Counts the end of a lease. The result of a short run may arrive before its start report.
+    /// Counts the end of a lease. Also counts it as a start if none was reported, because a short
+    /// task's result may arrive first.
     pub(super) fn count_end(&mut self, task: u32) {
-        let known = self.tasks.get(task);
-        let (key, spec) = (known.key, &self.classes.get(known.class).spec);
+        let entry = self.tasks.get(task);
+        let (key, spec) = (entry.key, &self.classes.get(entry.class).spec);
         self.limits.leave(key);
         if spec.group.is_none() {
             return;
@@ -204,7 +208,7 @@ impl Scheduler {
     /// Returns the time at which the next waiting task of a paced group may start.
     pub(super) fn pacing_deadline(&self) -> Option<Deadline> {
         let has_tasks = |class: &u32| self.classes.get(*class).queue.length > 0;
-        // A group that awaits a start needs no timer: the report of the start is an input.
+        // Skip groups with a pending start report, because that report wakes the scheduler anyway.
         let paced = self.limits.groups.values().filter(|state| {
             state.starting.is_empty()
                 && self.now < state.next_start

@@ -1,4 +1,7 @@
-//! Adds, pauses and removes children, and records their offers and cached files.
+//! Adds, pauses and removes children (workers and foremen), and records their cached files and
+//! offers.
+//!
+//! An offer lists a child's workers by shape, that is, by cores, memory, disk and GPUs.
 
 use muster_proto::counted::CountedWorker;
 use muster_proto::task::FileRef;
@@ -7,7 +10,7 @@ use muster_proto::{Resources, TaskKey};
 use super::{ChildId, ChildKind, Scheduler};
 
 impl Scheduler {
-    /// Sets the name of a child's process, by which users may drain it.
+    /// Sets a child's process name, which `muster drain` can refer to.
     pub fn set_name(&mut self, child: ChildId, name: &str) {
         if let Some(number) = self.children.find(child) {
             self.children.get_mut(number).name = name.to_owned();
@@ -33,42 +36,43 @@ impl Scheduler {
                 .extend((kind == ChildKind::Foreman).then_some(child));
             return;
         };
-        let known = self.children.get_mut(number);
-        self.foremen -= u32::from(known.kind == ChildKind::Foreman);
+        let entry = self.children.get_mut(number);
+        self.foremen -= u32::from(entry.kind == ChildKind::Foreman);
         self.foremen += u32::from(kind == ChildKind::Foreman);
-        known.kind = kind;
-        if known.site != site || known.host != host {
-            known.site = site.to_owned();
-            known.host = host.to_owned();
+        entry.kind = kind;
+        if entry.site != site || entry.host != host {
+            entry.site = site.to_owned();
+            entry.host = host.to_owned();
         }
     }
 
-    /// Sets a worker's search paths, by which the workers of one host are recognised. Until then,
-    /// each worker is treated as a separate host.
+    /// Sets the hash of a worker's search paths. Workers count as one host only if their site, host
+    /// name and hash match. Until this is called, each worker counts as a separate host.
     pub fn set_search_paths(&mut self, child: ChildId, search_paths: u64) {
         if let Some(number) = self.children.find(child) {
             self.children.get_mut(number).identify_host(search_paths);
         }
     }
 
-    /// Sets the workers of a child that have counted resources. They take effect with its next
-    /// offer.
+    /// Sets which of a child's workers have counted resources, such as licences. Takes effect with
+    /// its next offer.
     pub fn set_counted_workers(&mut self, child: ChildId, workers: &[(CountedWorker, u32)]) {
         if let Some(number) = self.children.find(child) {
             self.children.get_mut(number).counted_workers = workers.to_vec();
         }
     }
 
-    /// Replaces the shapes that a child offers, each with its number of workers. Its leases stay.
+    /// Replaces the shapes that a child offers, each with its number of workers. The child keeps
+    /// its leases.
     pub fn set_offer(&mut self, child: ChildId, shapes: &[(Resources, u32)]) {
         if let Some(number) = self.children.find(child) {
             let site = self.children.get(number).site_number;
             self.estimates.cpus_of(site).note_workers(shapes);
-            // A task avoids a child by its `offering_since`. A site that has lost all its workers
-            // and got new ones gets a new number, so that the old losses no longer count against
-            // it.
-            let has_offered_nothing = self.children.get(number).shapes.is_empty();
-            if has_offered_nothing && !shapes.is_empty() {
+            // Tasks identify the child that they avoid by its `offering_since`. Renew that value
+            // when a site has lost all its workers and gained new ones, so that old losses no
+            // longer count against it.
+            let had_no_workers = self.children.get(number).shapes.is_empty();
+            if had_no_workers && !shapes.is_empty() {
                 let since = self.children.next_joined();
                 self.children.get_mut(number).offering_since = since;
             }
@@ -106,8 +110,8 @@ impl Scheduler {
         }
     }
 
-    /// Notes that a child cannot run the tasks of the class of `key`, until it makes another offer. Returns whether another
-    /// child could.
+    /// Excludes a child from all tasks with the same requirements as `key`, until its next offer.
+    /// Returns whether another child could run them.
     pub fn exclude(&mut self, child: ChildId, key: TaskKey) -> bool {
         let (Some(number), Some(task)) = (self.children.find(child), self.tasks.find(key)) else {
             return true;
@@ -120,7 +124,7 @@ impl Scheduler {
         self.can_avoid(class, avoid)
     }
 
-    /// Places nothing at a child until [`Scheduler::resume`]. Its leases stay.
+    /// Stops placing tasks on a child until [`Scheduler::resume`]. The child keeps its leases.
     pub fn pause(&mut self, child: ChildId) {
         if let Some(number) = self.children.find(child) {
             self.children.change(number, |child| child.is_paused = true);
@@ -143,9 +147,9 @@ impl Scheduler {
     /// Resumes placing tasks on a paused child.
     pub fn resume(&mut self, child: ChildId) {
         if let Some(number) = self.children.find(child) {
-            let known = self.children.get(number);
-            if known.is_paused && (known.kind == ChildKind::Foreman || known.leases.length > 0) {
-                self.estimates.restart_link(self.now, known.site_number);
+            let entry = self.children.get(number);
+            if entry.is_paused && (entry.kind == ChildKind::Foreman || entry.leases.length > 0) {
+                self.estimates.restart_link(self.now, entry.site_number);
             }
             self.children
                 .change(number, |child| child.is_paused = false);
@@ -158,8 +162,8 @@ impl Scheduler {
             return Vec::new();
         };
         self.end_speculative_runs_at(child);
-        let held: Vec<TaskKey> = self.leases_of(child).collect();
-        for key in &held {
+        let leased_tasks: Vec<TaskKey> = self.leases_of(child).collect();
+        for key in &leased_tasks {
             self.remove(*key);
         }
         self.forget_quarantine(number);
@@ -171,6 +175,6 @@ impl Scheduler {
         self.census.subtract(&self.children.get(number).shapes);
         self.foremen -= u32::from(self.children.get(number).kind == ChildKind::Foreman);
         self.children.remove(number);
-        held
+        leased_tasks
     }
 }

@@ -1,4 +1,8 @@
-//! Finds the leases that another site would deliver much sooner (S4).
+//! Finds overdue leases: tasks that another site would finish much sooner. Moving them keeps a slow
+//! site from holding up the work (guarantee S4).
+//!
+//! To recall a task is to ask its holder to return it. A pool starts workers as batch jobs or over
+//! ssh.
 //!
 //! | the task | what happens |
 //! |---|---|
@@ -40,7 +44,8 @@ impl SearchTimer {
         self.due.is_none()
     }
 
-    /// Plans another search for work that began at `since`. The intervals grow with its age.
+    /// Schedules the next search. The interval grows with the age of the work, which began at
+    /// `since`.
     fn repeat(&mut self, now: Time, since: Option<Time>) {
         self.due = since.map(|since| now + Span(now.since(since).0 / 16).max(SEARCH_INTERVAL));
     }
@@ -51,7 +56,7 @@ impl SearchTimer {
 struct MovedDownloads {
     /// The bytes that each site no longer has to download.
     removed_bytes: BTreeMap<u32, u64>,
-    /// The files and bytes that each target gets in addition.
+    /// The additional files and bytes that each target site has to download.
     added: BTreeMap<Option<u32>, (BTreeSet<Digest>, u64)>,
 }
 
@@ -65,9 +70,9 @@ struct LateResult {
 }
 
 impl Scheduler {
-    /// Returns the leases to recall now, at most `most`, because their inputs are overdue. Called in
-    /// each turn.
-    pub fn take_overdue(&mut self, most: usize) -> Vec<Placement> {
+    /// Returns up to `limit` leases to recall because their inputs are overdue. Called in each event
+    /// loop iteration.
+    pub fn take_overdue(&mut self, limit: usize) -> Vec<Placement> {
         let mut recalled = Vec::new();
         self.download_search.due = None;
         if self.estimates.fetches.is_empty()
@@ -98,7 +103,7 @@ impl Scheduler {
                     && sched.gain(task, Some(site), &moved) > MOVE_THRESHOLD
                     && sched.may_try_link(task, site, &moved)
             };
-            if recalled.len() < most
+            if recalled.len() < limit
                 && self.may_leave(task)
                 && let Some(target) =
                     self.take_place(self.tasks.get(task).class, &mut targets, is_better)
@@ -121,8 +126,8 @@ impl Scheduler {
         recalled
     }
 
-    /// Returns the overdue leases that new workers should be started for. `child` is the foreman whose
-    /// pools ask, or `None` for the pools of this process.
+    /// Returns the overdue leases that justify starting new workers. `child` is the foreman whose
+    /// pools are asking, or `None` for this process's own pools.
     pub(super) fn overdue_for_pools(&self, child: Option<ChildId>) -> Vec<u32> {
         let child = child.and_then(|child| self.children.find(child));
         let site = child.map(|child| self.children.get(child).site_number);
@@ -141,7 +146,7 @@ impl Scheduler {
         overdue
     }
 
-    /// Starts copies of the speculative tasks that a slow site is still running or uploading.
+    /// Starts speculative copies of the tasks that a slow site is still running or uploading.
     pub(super) fn copy_overdue(&mut self, copies: &mut Vec<Placement>) {
         self.result_search.due = None;
         let has_work = !self.estimates.uploads.is_empty() || !self.watched_classes.is_empty();
@@ -219,7 +224,7 @@ impl Scheduler {
                     .children
                     .get(self.tasks.get(attempt.task).state.child()?)
                     .site_number;
-                // A task that is late is expected to take as long again.
+                // Assume that a late task needs as much time again as it has run so far.
                 let age = self.now.since(attempt.since);
                 let remaining = if age > allowed { age } else { Span::ZERO };
                 let result = LateResult {
@@ -243,13 +248,13 @@ impl Scheduler {
     /// Returns the leases that wait for inputs. The newest come first, because their downloads have
     /// made the least progress.
     fn fetching_tasks(&self) -> Vec<u32> {
-        let unasked = self
+        let not_recalled = self
             .estimates
             .fetches
             .iter()
             .filter(|(_, fetch)| !fetch.is_recalled);
         let mut tasks = Vec::from_iter(
-            unasked.map(|(task, fetch)| (fetch.since, self.tasks.get(*task).key, *task)),
+            not_recalled.map(|(task, fetch)| (fetch.since, self.tasks.get(*task).key, *task)),
         );
         tasks.sort_unstable();
         tasks
@@ -260,47 +265,49 @@ impl Scheduler {
             .collect()
     }
 
-    /// Whether a lease has had some time for its inputs, at a child that the user does not prefer.
+    /// Returns whether a task may be taken from its child. It must have waited for
+    /// `MOVE_THRESHOLD`, and the child must be neither paused nor the user's first choice.
     fn may_leave(&self, task: u32) -> bool {
-        let (known, fetch) = (self.tasks.get(task), &self.estimates.fetches[&task]);
-        let preferred = &self.classes.get(known.class).spec.policy.preferred;
-        let holder = known.state.child().map(|child| self.children.get(child));
+        let (entry, fetch) = (self.tasks.get(task), &self.estimates.fetches[&task]);
+        let preferred = &self.classes.get(entry.class).spec.policy.preferred;
+        let holder = entry.state.child().map(|child| self.children.get(child));
         fetch.since + MOVE_THRESHOLD <= self.now
             && holder.is_some_and(|holder| !holder.is_paused && holder.preference(preferred) > 0)
     }
 
-    /// Returns how much sooner a site would deliver a task that waits for its inputs. `None` stands
-    /// for a site that nothing is known about.
+    /// Returns how much sooner the `target` site would deliver a task that is waiting for its
+    /// inputs. `None` means a site with no measurements.
     fn gain(&self, task: u32, target: Option<u32>, moved: &MovedDownloads) -> Span {
         let (fetch, class) = (&self.estimates.fetches[&task], self.tasks.get(task).class);
-        let (holder, unknown) = (self.estimates.site(fetch.site), Site::default());
-        let here = match sum_bytes(holder.missing(&fetch.inputs)) {
+        let (holder, unmeasured_site) = (self.estimates.site(fetch.site), Site::default());
+        let download_here = match sum_bytes(holder.missing(&fetch.inputs)) {
             0 => return Span::ZERO,
             _ if fetch.awaited.is_empty() => self.now.since(fetch.since),
             bytes => {
                 let pending = holder.download.pending_bytes;
-                let staying = pending
+                let remaining_bytes = pending
                     .saturating_sub(moved.removed_bytes.get(&fetch.site).copied().unwrap_or(0));
                 Span(scale(
                     holder.download.remaining(self.now, bytes).0,
-                    staying,
+                    remaining_bytes,
                     pending,
                 ))
             }
         };
         let extra_bytes = moved.added.get(&target).map_or(0, |(files, bytes)| {
-            let own = fetch
+            let task_files = fetch
                 .inputs
                 .iter()
                 .filter(|file| files.contains(&file.digest));
-            bytes.saturating_sub(sum_bytes(own.copied()))
+            bytes.saturating_sub(sum_bytes(task_files.copied()))
         });
-        let other = target.map_or(&unknown, |site| self.estimates.site(site));
-        let there = other.download_time(self.now, &fetch.inputs, extra_bytes);
+        let other = target.map_or(&unmeasured_site, |site| self.estimates.site(site));
+        let download_there = other.download_time(self.now, &fetch.inputs, extra_bytes);
         let [rest_here, rest_there] = [fetch.site, target.unwrap_or(fetch.site)]
             .map(|site| self.turnaround(class, site).usual);
-        // A move wastes the bytes that have arrived, so the new download counts twice.
-        (here + rest_here) - (there + there + rest_there)
+        // Count the new download twice, as a penalty for wasting the bytes that have already
+        // arrived.
+        (download_here + rest_here) - (download_there + download_there + rest_there)
     }
 
     /// Whether a task may move to `site`, given what is known about the site's link. A link of

@@ -1,4 +1,5 @@
-//! Custom placement policies for experiments. They need no change to the wire protocol.
+//! A hook for custom placement policies, so that experiments can change which child (worker or
+//! foreman) gets a task without changing the wire protocol.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -20,31 +21,28 @@ pub trait PlacementPolicy: Debug + Send + Sync {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Candidate<'a> {
-    /// The task's category.
     pub category: &'a str,
     /// The resources that the task needs.
     pub resources: Resources,
     /// Whether the child is a worker or a foreman.
     pub kind: ChildKind,
-    /// The child's site.
     pub site: &'a str,
-    /// The child's host.
     pub host: &'a str,
     /// The child's free cores, in thousandths.
     pub free_cores_milli: u64,
     /// The bytes of the task's inputs that the child is not known to have.
     pub missing_bytes: u64,
-    /// The recent mean run time of the category at the child, if it has run such a task.
+    /// The recent mean run time of the task's category on this child, if any was measured.
     pub run_time: Option<Span>,
 }
 
 impl Scheduler {
-    /// Makes `policy` choose the child of each task.
+    /// Installs `policy` for all future placements.
     pub fn set_placement_policy(&mut self, policy: Arc<dyn PlacementPolicy>) {
         self.own_policy = Some(policy);
     }
 
-    /// Returns the candidate that `policy` chooses for a task of `class` with these inputs.
+    /// Returns the candidate with the lowest cost under `policy`.
     pub(super) fn cheapest_candidate(
         &self,
         policy: &dyn PlacementPolicy,

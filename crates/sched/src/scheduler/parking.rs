@@ -1,6 +1,7 @@
-//! Parks classes that no child could run, so that placement spends no time on them.
+//! Sets aside (parks) the classes that no child can run, so that placement spends no time on them.
+//! A class is a queue of tasks with equal requirements, and a child is a worker or foreman.
 //!
-//! A parked class is looked at again only when a child joins, or changes what it offers or refuses.
+//! A parked class is reconsidered only when a child joins, or changes what it offers or refuses.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +14,9 @@ impl Scheduler {
     /// Parks a class that has found no slot, unless a child could run it once resources become
     /// free.
     pub(super) fn park_if_unfit(&mut self, class: u32) {
-        let known = self.classes.get(class).fitting_child;
-        let known = known.filter(|child| self.children.resolve(*child).is_some());
-        if known.is_some_and(|child| self.fits(class, self.children.get(child.number))) {
+        let cached_child = self.classes.get(class).fitting_child;
+        let cached_child = cached_child.filter(|child| self.children.resolve(*child).is_some());
+        if cached_child.is_some_and(|child| self.fits(class, self.children.get(child.number))) {
             return;
         }
         let fitting = self.children.iter().find(|child| self.fits(class, child));
@@ -47,12 +48,13 @@ impl Scheduler {
         }
     }
 
-    /// Returns the number of classes that placement looks at.
+    /// Returns the number of classes that have queued tasks and are not parked.
     pub fn open_class_count(&self) -> usize {
         self.order.open().len()
     }
 
-    /// Whether a child is eligible for a class, apart from the rules that depend on time.
+    /// Returns whether a child is eligible for a class, ignoring the rules that depend on the
+    /// current time.
     fn fits(&self, class: u32, child: &Child) -> bool {
         matches!(
             self.eligibility(class, None, child),

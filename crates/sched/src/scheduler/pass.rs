@@ -1,9 +1,11 @@
-//! A pass: goes through the classes in the order of service, and lets each place its tasks.
+//! The scheduling pass, which visits the classes (queues of tasks with equal requirements) in
+//! scheduling order and places their tasks.
 //!
-//! The first classes that find no slot are **blocked**, and keep later classes from the workers that
-//! they need. After [`BLOCKED_MAX`] classes have placed nothing, the pass continues by the steps of
-//! the ladder, and visits only classes that fit a free shape. Its cost therefore grows with the
-//! number of steps, and not with the number of different requests.
+//! The first classes that find no slot are **blocked**, and keep later classes off the workers that
+//! they need. After [`BLOCKED_MAX`] classes have placed nothing, the pass switches to searching by
+//! **step** (a group of similarly sized classes, see `ladder`), and visits only classes that fit
+//! some free resources. Its cost therefore grows with the number of steps instead of the number of
+//! distinct requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -17,10 +19,10 @@ use super::service_order::{Contenders, Rank, Turn};
 use super::shares::REPLY;
 use super::{Placement, PlacementProgress, Scheduler, TaskInputs};
 
-/// What a pass over the classes has found.
+/// The state that a pass leaves behind.
 #[derive(Debug, Default)]
 pub(super) struct Pass {
-    /// The classes that have found no slot, in the order of service.
+    /// The classes that found no slot, in scheduling order.
     pub blocked: Vec<u32>,
     /// The start of the period in which free slots are held for a master that is below its fair
     /// share. `held_until` is the end.
@@ -28,7 +30,7 @@ pub(super) struct Pass {
     pub held_until: Option<Time>,
 }
 
-/// The state of a pass that continues by steps.
+/// The state of a pass that has switched to searching by step.
 #[derive(Default)]
 struct StepSearch {
     /// The next class of each step that may find a slot.
@@ -36,7 +38,7 @@ struct StepSearch {
     free: Vec<Size>,
     /// Whether tasks were placed since `free` was collected.
     is_outdated: bool,
-    /// For each step, the classes that have placed nothing although their size fits.
+    /// For each step, the number of classes that placed nothing although their size fits.
     misses: BTreeMap<u32, u32>,
 }
 
@@ -64,17 +66,17 @@ impl Scheduler {
         self.reservations.begin_pass(self.now);
         self.review_slow_sites();
         self.reopen_released();
-        let full = out.len() + budget;
-        let mut progress = self.run_pass(full, inputs, out);
+        let out_len_max = out.len() + budget;
+        let mut progress = self.run_pass(out_len_max, inputs, out);
         for _ in 1..PASSES_MAX {
             if progress == PlacementProgress::BudgetSpent || !self.reopen_released() {
                 break;
             }
-            progress = self.run_pass(full, inputs, out);
+            progress = self.run_pass(out_len_max, inputs, out);
         }
         self.displace_prefetched();
         self.overtake_at_sites();
-        if !self.hand_over(full, inputs, out) {
+        if !self.hand_over(out_len_max, inputs, out) {
             progress = PlacementProgress::BudgetSpent;
         }
         self.classes.projects.note_parts(&self.total);
@@ -82,10 +84,10 @@ impl Scheduler {
         progress
     }
 
-    /// Goes through the order of service once.
+    /// Runs one pass, which stops early once `out` has `out_len_max` entries.
     fn run_pass(
         &mut self,
-        full: usize,
+        out_len_max: usize,
         inputs: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
@@ -93,11 +95,12 @@ impl Scheduler {
         self.pass.held_until = None;
         self.project.clear_awaited();
         for supply in [Supply::Scarce, Supply::Ample] {
-            if self.serve_heads(supply, full, inputs, out) == PlacementProgress::BudgetSpent {
+            if self.serve_heads(supply, out_len_max, inputs, out) == PlacementProgress::BudgetSpent {
                 return PlacementProgress::BudgetSpent;
             }
         }
-        // Only a complete pass shows that a class no longer needs its reserved workers.
+        // Release the reservations that are no longer needed. This is only known after a complete
+        // pass.
         let (blocked, classes) = (&self.pass.blocked, &self.classes);
         self.reservations.trim(|class| {
             if blocked.contains(&class) {
@@ -109,16 +112,16 @@ impl Scheduler {
         PlacementProgress::Complete
     }
 
-    /// Serves the classes of one supply, always the class whose turn it is.
+    /// Places the classes with the given `supply` (scarce or ample workers) in fair-share order.
     fn serve_heads(
         &mut self,
         supply: Supply,
-        full: usize,
+        out_len_max: usize,
         inputs: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
         let mut heads = Contenders(self.order.open()).heads(supply);
-        let (mut misses, mut by_steps) = (self.pass.blocked.len(), None);
+        let (mut misses, mut step_search) = (self.pass.blocked.len(), None);
         let replying = if heads.is_empty() {
             None
         } else {
@@ -126,19 +129,20 @@ impl Scheduler {
         };
         while let Some((turn, index)) = heads.iter().map(|rank| self.turn_of(rank)).zip(0..).min() {
             if misses >= BLOCKED_MAX
-                && by_steps.is_none()
+                && step_search.is_none()
                 && let Some(search) = self.begin_step_search()
             {
-                heads = Contenders(&by_steps.insert(search).next).heads(supply);
+                heads = Contenders(&step_search.insert(search).next).heads(supply);
                 continue;
             }
-            if out.len() >= full {
+            if out.len() >= out_len_max {
                 return PlacementProgress::BudgetSpent;
             }
             let class = heads[index].class;
-            // When several classes compete, each placement may change which class is next.
+            // If several classes compete, place one task at a time, because each placement may
+            // change whose turn it is.
             let is_alone = heads.len() == 1 && replying.is_none();
-            let most = if is_alone { full } else { out.len() + 1 };
+            let class_out_len_max = if is_alone { out_len_max } else { out.len() + 1 };
             let placed_before = out.len();
             let may_continue = if let Some((usage, until)) = replying
                 && usage < turn.project_usage
@@ -147,9 +151,9 @@ impl Scheduler {
                 self.pass.held_until = Some(until);
                 false
             } else {
-                self.serve_class(class, most, inputs, out)
+                self.serve_class(class, class_out_len_max, inputs, out)
             };
-            if let Some(search) = &mut by_steps {
+            if let Some(search) = &mut step_search {
                 search.is_outdated |= out.len() > placed_before;
                 search.next.remove(&heads[index]);
                 let next = if may_continue {
@@ -160,7 +164,7 @@ impl Scheduler {
                 search.next.extend(next);
             }
             let contenders = Contenders(
-                by_steps
+                step_search
                     .as_ref()
                     .map_or(self.order.open(), |search| &search.next),
             );
@@ -174,7 +178,8 @@ impl Scheduler {
         PlacementProgress::Complete
     }
 
-    /// Finds the first class of each step that may find a slot, unless there are only few classes.
+    /// Starts a search by step with the first promising class in each step. Returns `None` if there
+    /// are too few classes to be indexed.
     fn begin_step_search(&self) -> Option<StepSearch> {
         let (ladder, mut search) = (self.order.open_ladder()?, StepSearch::default());
         if self.may_have_free_cores() {
@@ -194,10 +199,10 @@ impl Scheduler {
             search.free = self.leasable_sizes();
         }
         let fits = self.may_fit(&self.classes.get(missed.class).spec.size(), &search.free);
-        let has_left = self.pass.blocked.contains(&missed.class)
+        let is_set_aside = self.pass.blocked.contains(&missed.class)
             || self.order.parked().contains(&missed.class);
         let misses = search.misses.entry(missed.step).or_default();
-        *misses += u32::from(fits && !has_left);
+        *misses += u32::from(fits && !is_set_aside);
         (*misses < MISSES_PER_STEP_MAX)
             .then(|| self.next_of_step(search, missed, Excluded(missed)))?
     }
@@ -215,8 +220,8 @@ impl Scheduler {
             .find(|rank| !self.pass.blocked.contains(&rank.class))
     }
 
-    /// Whether to visit a class of this size. A class that fits no free shape is still visited as
-    /// long as it can become blocked.
+    /// Returns whether to visit a class of this size. While the blocked list has space, even a
+    /// class that fits nowhere is visited, so that it can be marked as blocked.
     fn may_fit(&self, size: &Size, free: &[Size]) -> bool {
         self.pass.blocked.len() < BLOCKED_MAX || free.iter().any(|free| size.fits(free))
     }
@@ -231,7 +236,8 @@ impl Scheduler {
         }
     }
 
-    /// Returns the usage of a master for which free slots are kept, and until when.
+    /// If free slots should be held for a master that may be about to send a task, returns that
+    /// master's usage and when the hold ends.
     ///
     /// A master that sends its next task only after a result has nothing queued at the moment when
     /// its slot becomes free. Without a short wait it would lose that slot to a long task of another
@@ -241,8 +247,8 @@ impl Scheduler {
         self.may_hold().then_some(replying)
     }
 
-    /// Lets all classes look again at the workers whose reservations have ended. Returns whether
-    /// there were any.
+    /// Makes the workers whose reservations have ended available to all classes again. Returns
+    /// whether there were any.
     fn reopen_released(&mut self) -> bool {
         let mut has_reopened = false;
         while let Some(worker) = self.reservations.pop_released() {
@@ -285,19 +291,19 @@ impl Scheduler {
     /// so a master that always replies late hardly delays the other masters.
     fn may_hold(&mut self) -> bool {
         let now = self.now;
-        let begun = self.pass.held_from.filter(|from| *from + LONG_RUN > now);
-        let from = *self.pass.held_from.insert(begun.unwrap_or(now));
+        let period_start = self.pass.held_from.filter(|from| *from + LONG_RUN > now);
+        let from = *self.pass.held_from.insert(period_start.unwrap_or(now));
         from + REPLY > now
     }
 
     /// Whether the tasks of a class run so long that a short wait for another master's task is negligible.
     fn is_long(&self, class: u32) -> bool {
         self.usual_run_time(class)
-            .is_none_or(|usual| usual > LONG_RUN)
+            .is_none_or(|typical| typical > LONG_RUN)
     }
 
-    /// Notes that a class waits for a slot, so that other classes leave it the slots that become
-    /// free.
+    /// Marks a class as waiting for a slot, so that later classes do not take the slots that it
+    /// needs.
     pub(super) fn mark_blocked(&mut self, class: u32) {
         self.park_if_unfit(class);
         if self.pass.blocked.len() < BLOCKED_MAX
@@ -309,8 +315,8 @@ impl Scheduler {
     }
 }
 
-/// Tasks that usually run longer than this may be held for a second, in favour of a master that is
-/// below its fair share.
+/// Tasks that typically run longer than this may be delayed by a second, in favour of a master that
+/// is below its fair share.
 const LONG_RUN: Span = Span::secs(60);
 
 /// The maximum number of passes in one call. Each further pass fills the workers that the previous
@@ -319,6 +325,6 @@ const PASSES_MAX: usize = 4;
 /// The maximum number of blocked classes that keep later classes from prefetching. Further classes
 /// wait longer instead.
 const BLOCKED_MAX: usize = 64;
-/// The misses after which a pass gives up on a step. Its classes have the same limits, features and
-/// exclusions, so whatever stops one of them usually stops all.
+/// The number of misses after which a pass gives up on a step. Its classes have the same limits,
+/// features and exclusions, so whatever stops one usually stops all.
 const MISSES_PER_STEP_MAX: u32 = 4;

@@ -1,8 +1,9 @@
-//! Placement: chooses the next task, and the child it goes to.
+//! Placement: chooses the next task, and the child (worker or foreman) that it goes to.
 //!
 //! One call of [`Scheduler::place`] goes through these steps:
 //!
-//! 1. `pass` picks the class whose turn it is (see `service_order`).
+//! 1. `pass` picks the next class, which is a queue of tasks with equal requirements (see
+//!    `service_order`).
 //! 2. `serve_class` checks its limits, and takes tasks from the head of its queue.
 //! 3. `choose_child` collects the children with a free slot or, failing that, the children that may
 //!    prefetch. The task's algorithm picks one of them.
@@ -26,7 +27,7 @@ use super::estimates::{COMPARED_RUN_MIN, SITES_COMPARED_MAX, is_large};
 use super::task_table::{NO_TASK, SchedulingState};
 use super::{ChildId, ChildKind, Scheduler, WaitReason};
 
-/// A task that goes to a child.
+/// A task and the child that it is placed on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Placement {
     /// Identifies the task and its master.
@@ -35,7 +36,7 @@ pub struct Placement {
     pub child: ChildId,
 }
 
-/// The progress of a call of [`Scheduler::place`].
+/// Why a call to [`Scheduler::place`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlacementProgress {
     /// The budget is spent; there may be more to place.
@@ -44,7 +45,7 @@ pub enum PlacementProgress {
     Complete,
 }
 
-/// Gives the scheduler the inputs of tasks.
+/// Lets the scheduler look up a task's input files.
 pub trait TaskInputs {
     /// Calls `visit` for each input of a task.
     fn for_each_input(&self, key: TaskKey, visit: &mut dyn FnMut(FileRef));
@@ -55,17 +56,17 @@ pub trait TaskInputs {
 pub(super) enum SlotKind {
     /// A free slot: the task starts at once.
     Running,
-    /// A share of prefetched work: the task starts when another ends.
+    /// No slot is free: the task waits at the child until another task ends.
     Prefetched,
 }
 
 impl Scheduler {
-    /// Places tasks of one class until another class is due, `out` has `full` entries, or no child
-    /// has a slot. Returns whether the class may place more tasks in this pass.
+    /// Places tasks from one class until it is another class's turn, `out` has `out_len_max` entries, or
+    /// no child has a slot. Returns whether the class may place more tasks in this pass.
     pub(super) fn serve_class(
         &mut self,
         class: u32,
-        full: usize,
+        out_len_max: usize,
         task_inputs: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> bool {
@@ -73,13 +74,14 @@ impl Scheduler {
         let Some(rank) = self.rank(class) else {
             return false;
         };
-        let due = self.order.followers(rank).next().copied();
+        let next_rank = self.order.followers(rank).next().copied();
         let mut inputs = Vec::new();
-        let (mut now, mut is_blocked, mut is_limited) = (Some(rank), false, false);
-        while out.len() < full && now.is_some_and(|now| due.is_none_or(|due| now < due)) {
+        let (mut current_rank, mut is_blocked, mut is_limited) = (Some(rank), false, false);
+        while out.len() < out_len_max && current_rank.is_some_and(|current_rank| next_rank.is_none_or(|next_rank| current_rank < next_rank)) {
             if let Some(limit) = self.limit_of(class) {
-                // Otherwise later classes that need less would take each unit that becomes free.
-                // Nothing is kept for a class that no child could run.
+                // Hold back the project resources for this class, because later classes that need
+                // less would take each unit as it becomes free. Skip this if no child could run the
+                // class.
                 if limit == WaitReason::ProjectResourcesInUse && self.has_child_for(class) {
                     self.project
                         .keep_for(&self.classes.get(class).spec.of_project);
@@ -93,10 +95,10 @@ impl Scheduler {
                 is_blocked = true;
                 break;
             };
-            let suited = self.better_suited(class, first, child, kind);
+            let better_task = self.better_suited(class, first, child, kind);
             let task = match self
-                .own_reserved_task(first, suited, child, kind)
-                .or(suited)
+                .own_reserved_task(first, better_task, child, kind)
+                .or(better_task)
             {
                 Some(task) => {
                     inputs.clear();
@@ -116,7 +118,7 @@ impl Scheduler {
                 self.dequeue(task)
             }
             out.push(self.lease_with_inputs(task, child, kind, &inputs));
-            now = self.rank(class);
+            current_rank = self.rank(class);
         }
         self.update_rank(class, Some(rank));
         if is_blocked {
@@ -137,7 +139,8 @@ impl Scheduler {
         let class = self.tasks.get(task).class;
         let holder = self.children.get_mut(child);
         let spec = &self.classes.get(class).spec;
-        // A `CachedFiles` task is chosen only when a slot is free, based on that worker's files.
+        // Do not measure a site's overhead for `CachedFiles` tasks, which would lead to extra
+        // prefetching. They should be chosen when a slot is free, based on that worker's files.
         let follows_files = spec.policy.algorithm == Algorithm::CachedFiles;
         if kind == SlotKind::Running && holder.kind == ChildKind::Foreman && !follows_files {
             holder
@@ -145,8 +148,8 @@ impl Scheduler {
                 .begin_probe(task, self.now);
         }
         if follows_files || self.own_policy.is_some() {
-            // Assuming that the child has the inputs sends the next task with the same inputs after
-            // this one, before the files have arrived.
+            // Assume that the child already has the inputs, so that the next task with the same
+            // inputs follows this one even before the files arrive.
             inputs
                 .iter()
                 .for_each(|file| holder.files.insert(*file, holder.kind.files_max()));
@@ -173,8 +176,8 @@ impl Scheduler {
         }
     }
 
-    /// Finds a task of the class and a child for it: the first task, or one of the next if the first avoids the children
-    /// that have a slot.
+    /// Finds a queued task and a child for it. Starts at the front of the queue, and skips tasks
+    /// that avoid all children with a slot.
     fn match_task(
         &mut self,
         class: u32,
@@ -216,9 +219,9 @@ impl Scheduler {
             self.estimate_with(class, inputs);
         }
         if !self.recalled.is_empty()
-            && let Some(place) = self.recall_target(class, task)
+            && let Some(target) = self.recall_target(class, task)
         {
-            return Some(place);
+            return Some(target);
         }
         if !self.affinities.is_empty()
             && let Some(child) = self.preferred_child(class, task)
@@ -228,7 +231,7 @@ impl Scheduler {
         let must_filter_candidates = self.too_small.contains_key(&key)
             || self.has_moved_tasks() && self.moves_of(key) > 0
             || avoid.is_some() && self.foremen > 1;
-        let wanted = if algorithm != Algorithm::FirstCome
+        let candidates_max = if algorithm != Algorithm::FirstCome
             || must_filter_candidates
             || self.own_policy.is_some()
         {
@@ -239,13 +242,13 @@ impl Scheduler {
             1
         };
         let mut kind = SlotKind::Running;
-        self.collect_candidates(class, kind, avoid, wanted);
+        self.collect_candidates(class, kind, avoid, candidates_max);
         if must_filter_candidates {
             self.drop_unsuitable_candidates(task);
         }
         if self.candidates.is_empty() {
             kind = SlotKind::Prefetched;
-            self.collect_candidates(class, kind, avoid, wanted);
+            self.collect_candidates(class, kind, avoid, candidates_max);
             if must_filter_candidates {
                 self.drop_unsuitable_candidates(task);
             }
@@ -254,23 +257,24 @@ impl Scheduler {
         Some((self.best_candidate(class, inputs)?, kind))
     }
 
-    /// Whether the choice of a site matters enough for a task to compare several sites.
+    /// Returns whether a task's inputs or run time are large enough to make comparing sites
+    /// worthwhile.
     fn compares_sites(&self, class: u32, inputs: &[FileRef]) -> bool {
         (self.foremen > 1 || self.estimates.site_count > 1)
             && (inputs.iter().any(is_large)
                 || self.typical_task(class).run_time >= COMPARED_RUN_MIN)
     }
 
-    /// Returns the recent run time of a class at one child, if the child has run such a task.
+    /// Returns a class's recent run time on one child, if any was measured.
     pub(super) fn run_time_at(&self, class: u32, child: u32) -> Option<Span> {
         let category = self.classes.get(class).category;
         self.children.get(child).run_times.get(category)?.recent()
     }
 
-    /// Returns the candidate that is expected to deliver a task first. A site at which the task would
-    /// join other waiting tasks comes last. `unmeasured` is the run time that is assumed for a child
-    /// that has run no such task.
-    fn fastest_candidate(&self, class: u32, inputs: &[FileRef], unmeasured: Span) -> Option<u32> {
+    /// Returns the candidate that is expected to deliver a task first. Sites at which the task
+    /// would have to queue come last. `default_run_time` is the run time to assume for a child with no
+    /// measurement.
+    fn fastest_candidate(&self, class: u32, inputs: &[FileRef], default_run_time: Span) -> Option<u32> {
         self.candidate_with_least(|sched, number| {
             let child = sched.children.get(number);
             let download = sched
@@ -281,12 +285,12 @@ impl Scheduler {
                 - sched.typical_task(class).run_time;
             (
                 child.has_backlog() && sched.is_full_site(class, number),
-                download + sched.run_time_at(class, number).unwrap_or(unmeasured) + delay,
+                download + sched.run_time_at(class, number).unwrap_or(default_run_time) + delay,
             )
         })
     }
 
-    /// Chooses among the candidates, of which there is at least one.
+    /// Picks a child from `self.candidates`, using the class's placement algorithm.
     fn best_candidate(&mut self, class: u32, inputs: &[FileRef]) -> Option<u32> {
         if let Some(policy) = &self.own_policy {
             return self.cheapest_candidate(&**policy, class, inputs);
@@ -299,13 +303,13 @@ impl Scheduler {
             ),
             Algorithm::FirstCome => self.candidates.first().map(|child| child.number),
             Algorithm::Random => {
-                let drawn = self.rng.below(self.candidates.len() as u64) as usize;
-                Some(self.candidates[drawn].number)
+                let index = self.rng.below(self.candidates.len() as u64) as usize;
+                Some(self.candidates[index].number)
             }
             Algorithm::CachedFiles => self.candidate_with_least(|sched, child| {
                 Reverse(sched.children.get(child).files.bytes_of(inputs))
             }),
-            // Assuming a run time of zero for unmeasured children tries each child once.
+            // Assume a run time of zero for unmeasured children, so that each child is tried once.
             Algorithm::FastestTime => self.fastest_candidate(class, inputs, Span::ZERO),
             Algorithm::PreferredHosts => {
                 let preferred = &self.classes.get(class).spec.policy.preferred;
@@ -325,7 +329,8 @@ impl Scheduler {
         let SchedulingState::Ready { avoid, .. } = task.state else {
             return None;
         };
-        // The avoided child may be the only one with a slot, or the best for a moved task.
+        // Ignore the avoidance if that child may be the task's only or best option: other disks
+        // were too small, the task was moved off other hosts, or no other child can run it.
         avoid.filter(|avoid| {
             !self.too_small.contains_key(&task.key)
                 && self.moves_of(task.key) == 0
@@ -352,20 +357,20 @@ impl Scheduler {
         numbers.min_by_key(|number| measure(self, *number))
     }
 
-    /// Collects up to `wanted` children with a slot for a task of `class`, in order of joining, and
-    /// removes children without a slot from the class's sets.
+    /// Fills `self.candidates` with up to `candidates_max` children that have a slot for `class`, in join
+    /// order. Removes children without a slot from the class's candidate sets.
     pub(super) fn collect_candidates(
         &mut self,
         class: u32,
         kind: SlotKind,
         avoid: Option<NonZeroU32>,
-        wanted: usize,
+        candidates_max: usize,
     ) {
         self.candidates.clear();
         let mut after = None;
-        while self.candidates.len() < wanted {
-            let possible = self.classes.get_mut(class).candidates(kind);
-            let Some(child) = possible
+        while self.candidates.len() < candidates_max {
+            let candidate_set = self.classes.get_mut(class).candidates(kind);
+            let Some(child) = candidate_set
                 .range((after.map_or(Unbounded, Excluded), Unbounded))
                 .next()
                 .copied()
@@ -388,11 +393,11 @@ impl Scheduler {
 
     /// Whether a child is still known and has a slot of this kind for the class.
     pub(super) fn has_slot(&mut self, class: u32, child: ChildRef, kind: SlotKind) -> bool {
-        let Some(known) = self.children.resolve(child) else {
+        let Some(entry) = self.children.resolve(child) else {
             return false;
         };
         let has_space = match kind {
-            SlotKind::Running => known.has_free_slot(class, &self.classes.get(class).spec.request),
+            SlotKind::Running => entry.has_free_slot(class, &self.classes.get(class).spec.request),
             SlotKind::Prefetched => {
                 self.has_unused_slot(class, child.number) || self.may_prefetch(class, child.number)
             }
@@ -406,9 +411,9 @@ impl Scheduler {
     fn may_prefetch(&mut self, number: u32, child: u32) -> bool {
         let class = self.classes.get(number);
         let mean = self.categories.get(class.category).run_times.recent();
-        // A prefetched task starts whenever its child has a slot, which would defeat `--delay`. It
-        // would also hold resources of the project while it only waits, or lose the time that it
-        // needs of its worker.
+        // Some tasks must not be prefetched. A prefetched task starts whenever its child has a
+        // slot, which would defeat `--delay`. While it waits, it would also hold project resources,
+        // and its worker's remaining time could become too short.
         let may_wait = class.spec.start_interval.is_none()
             && class.spec.of_project.is_empty()
             && class.spec.time_need.is_none();
@@ -417,17 +422,18 @@ impl Scheduler {
         };
         // Half of the queue is kept back, so that the last tasks go to the children that are idle first.
         let share = u64::from(class.queue.length) / (2 * self.children.placeable().max(1));
-        let has_several =
+        let is_contended =
             self.classes.projects.is_contended() || self.classes.people.is_contended();
         let child = self.children.get_mut(child);
-        // A prefetched task would take the next free slot from a class that is ahead of it.
+        // Do not prefetch if a blocked class could run here, because the prefetched task would take
+        // the next free slot from it.
         let mut ahead = self.pass.blocked.iter().filter(|other| **other != number);
         !ahead.any(|other| {
             child
                 .class_leases(*other, &self.classes.get(*other).spec.request)
                 .slots
                 > 0
-        }) && child.may_prefetch(number, &class.spec.request, mean, share, has_several)
+        }) && child.may_prefetch(number, &class.spec.request, mean, share, is_contended)
     }
 }
 

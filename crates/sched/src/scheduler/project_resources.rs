@@ -1,5 +1,7 @@
-//! The counted resources of a whole project, such as licences. A task occupies them while it is
-//! leased, wherever it runs.
+//! Project-wide counted resources, such as licences. A task occupies them while it is leased,
+//! wherever it runs.
+//!
+//! A scheduling pass visits the classes (queues of tasks with equal requirements) in order.
 
 use muster_proto::counted::Counted;
 
@@ -8,12 +10,13 @@ use super::{Scheduler, WaitReason};
 /// The maximum number of waiting classes that `excessive_request` checks.
 const CLASSES_CHECKED_MAX: usize = 1_024;
 
-/// What a project has, and what its leases occupy.
+/// A project's total resources, and the amount in use.
 #[derive(Debug, Default)]
 pub(super) struct ProjectResources {
     total: Counted,
     used: Counted,
-    /// Whether children may hold leases that are not known yet.
+    /// Whether workers or foremen may hold leases that they have not reported yet, so that `used`
+    /// may be too low.
     is_uncertain: bool,
     /// The resources that classes earlier in the current pass are waiting for. Later classes may
     /// not take these resources, so that small requests do not starve large ones.
@@ -31,7 +34,7 @@ impl ProjectResources {
         self.used.subtract(request, 1);
     }
 
-    /// Returns the number of further tasks with this request that may be leased.
+    /// Returns how many more tasks with this request may be leased.
     pub fn room(&self, request: &Counted) -> u32 {
         if self.is_uncertain && !request.is_empty() {
             0
@@ -53,7 +56,7 @@ impl ProjectResources {
         }
     }
 
-    /// Withholds the resources that a waiting task lacks from the later classes of this pass.
+    /// Prevents later classes in this pass from taking the resources that `request` is short of.
     pub fn keep_for(&mut self, request: &Counted) {
         if request.times_in(&self.total) > 0 {
             let is_lacking = |(name, amount): &(&str, u32)| {
@@ -71,12 +74,11 @@ impl ProjectResources {
 }
 
 impl Scheduler {
-    /// Sets the counted resources of the project, before the first class is made.
+    /// Sets the project's total resources. Must be called before any class is created.
     pub fn set_project_resources(&mut self, total: Counted) {
         self.project.total = total;
     }
 
-    /// Returns the counted resources of the project.
     pub fn project_resources(&self) -> &Counted {
         &self.project.total
     }
@@ -86,7 +88,7 @@ impl Scheduler {
         &self.project.used
     }
 
-    /// Returns a request of waiting tasks that exceeds all that the project has.
+    /// Returns a queued task's request that exceeds the project's total, if there is one.
     pub fn excessive_request(&self) -> Option<&Counted> {
         let ranks = self.order.all().iter().take(CLASSES_CHECKED_MAX);
         let mut requests = ranks.map(|rank| &self.classes.get(rank.class).spec.of_project);
@@ -94,8 +96,8 @@ impl Scheduler {
             .find(|request| self.project.limit_of(request) == Some(WaitReason::ProjectHasTooFew))
     }
 
-    /// Sets whether children may hold leases that are not known yet. While that is true, no task
-    /// gets counted resources of the project.
+    /// Sets whether workers or foremen may hold leases that they have not reported yet. While that
+    /// is true, no task is given project resources.
     pub fn set_has_unknown_leases(&mut self, has_unknown: bool) {
         self.project.is_uncertain = has_unknown;
     }

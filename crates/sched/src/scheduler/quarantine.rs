@@ -1,4 +1,4 @@
-//! Quarantine: a child on which every task fails gets work at growing intervals.
+//! Quarantine: exponential back-off for a child (worker or foreman) on which every task fails.
 //!
 //! ```text
 //!          host fault, or a failure streak           interval over             success
@@ -18,19 +18,19 @@ use muster_proto::{Span, TaskKey, Time};
 use super::eligibility::Ineligible;
 use super::{ChildId, ChildKind, Scheduler};
 
-/// The evidence that the end of an attempt gives about its child.
+/// What an attempt's end suggests about its child's health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AttemptQuality {
     /// The task succeeded.
     Succeeded,
-    /// The task ran and failed, or did not get what it needs.
+    /// The task ran and failed, or its inputs did not arrive.
     Failed,
     /// The host could not run the task, for this reason.
     HostFault(Loss),
 }
 
 impl AttemptQuality {
-    /// Returns the evidence of a result; none if it says nothing about the child.
+    /// Classifies a result. Returns `None` if it says nothing about the child.
     fn of_run(ran: &RunResult) -> Option<AttemptQuality> {
         match ran.result {
             Ok(()) => Some(AttemptQuality::Succeeded),
@@ -39,7 +39,7 @@ impl AttemptQuality {
         }
     }
 
-    /// Returns the evidence of a loss; none if it says nothing about the child.
+    /// Classifies a lost attempt. Returns `None` if it says nothing about the child.
     fn of_loss(loss: Loss) -> Option<AttemptQuality> {
         match loss {
             Loss::NotStaged => Some(AttemptQuality::Failed),
@@ -67,7 +67,7 @@ pub struct Quarantine {
     pub cause: QuarantineCause,
 }
 
-/// The attempts of a child since its last success.
+/// A child's failures and quarantines since its last success.
 #[derive(Debug, Default)]
 pub(super) struct Health {
     /// The end and the cause of the current quarantine.
@@ -86,7 +86,7 @@ struct FailureStreak {
     before: EndCounts,
 }
 
-/// The numbers of attempts of a category that have succeeded and failed, at all children.
+/// How many attempts in a task category have succeeded and failed, across all children.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct EndCounts {
     succeeded: u64,
@@ -114,7 +114,7 @@ impl Health {
             };
         }
         self.streak.length += 1;
-        // Subtract the streak itself from the failures since it began.
+        // Count the failures elsewhere since the streak began, by subtracting the streak itself.
         let failed = counts.failed - self.streak.before.failed - (self.streak.length - 1);
         let succeeded = counts.succeeded - self.streak.before.succeeded;
         let length = self.streak.length;
@@ -126,11 +126,11 @@ impl Health {
 /// `succeeded`.
 fn is_unlikely(length: u64, failed: u64, succeeded: u64) -> bool {
     let (failed, succeeded) = (failed.min(COUNTED_MAX), succeeded.min(COUNTED_MAX));
-    let mut chance = 1 << CHANCE_BITS;
+    let mut probability = 1 << CHANCE_BITS;
     for _ in 0..length.min(COUNTED_MAX) {
         // Add one to each count (Laplace smoothing), because a rate of 0 or 1 is never certain.
-        chance = chance * (failed + 1) / (failed + succeeded + 2);
-        if chance < 1 << (CHANCE_BITS - UNLIKELY_BITS) {
+        probability = probability * (failed + 1) / (failed + succeeded + 2);
+        if probability < 1 << (CHANCE_BITS - UNLIKELY_BITS) {
             return true;
         }
     }
@@ -138,14 +138,14 @@ fn is_unlikely(length: u64, failed: u64, succeeded: u64) -> bool {
 }
 
 impl Scheduler {
-    /// Notes the result of an attempt at `key` at the child that holds it; called before the lease is ended. Returns whether
-    /// that has begun or ended a quarantine.
+    /// Updates the health of the child that holds `key` with an attempt's result. Call this before
+    /// ending the lease. Returns whether a quarantine began or ended.
     pub fn note_run(&mut self, now: Time, key: TaskKey, ran: &RunResult) -> bool {
         let quality = AttemptQuality::of_run(ran);
         quality.is_some_and(|quality| self.note_end(now, key, quality))
     }
 
-    /// Notes that an attempt at `key` was lost at the child that holds it, as [`Scheduler::note_run`] does.
+    /// Like [`Scheduler::note_run`], but for a lost attempt.
     pub fn note_loss(&mut self, now: Time, key: TaskKey, loss: Loss) -> bool {
         self.limit_avoidance_after(key, loss);
         let is_too_large = self
@@ -167,19 +167,20 @@ impl Scheduler {
         let category = self.classes.get(self.tasks.get(task).class).category;
         let counts = &mut self.categories.get_mut(category).ends;
         let before = *counts;
-        let known = self.children.get_mut(number);
+        let child = self.children.get_mut(number);
         let suspicion = match quality {
             AttemptQuality::Succeeded => {
                 counts.succeeded += 1;
                 return self.end_trial(number);
             }
-            AttemptQuality::HostFault(loss) if known.kind == ChildKind::Worker => {
+            AttemptQuality::HostFault(loss) if child.kind == ChildKind::Worker => {
                 Some(QuarantineCause::Loss(loss))
             }
-            // A foreman has other workers, and offers only the workers that can run tasks.
+            // Treat a host fault at a foreman as an ordinary failure, because the foreman has other
+            // workers and stops offering the faulty ones.
             AttemptQuality::Failed | AttemptQuality::HostFault(_) => {
                 counts.failed += 1;
-                let length = known.health.add_failure(category, before);
+                let length = child.health.add_failure(category, before);
                 length.map(QuarantineCause::Failures)
             }
         };
@@ -243,7 +244,7 @@ impl Scheduler {
                 Ineligible::Refused | Ineligible::Drained | Ineligible::NoTime => {
                     loss = Loss::NotServed
                 }
-                // The child may take tasks again soon.
+                // The tasks are not stranded, because this child may accept them again soon.
                 Ineligible::Retiring
                 | Ineligible::Paused
                 | Ineligible::DiskTooSmall
@@ -266,7 +267,8 @@ impl Scheduler {
         })
     }
 
-    /// Begins a quarantine, twice as long as the last one. Attempts that fail during it change nothing.
+    /// Begins a quarantine that is twice as long as the last one. Does nothing if the child is
+    /// already quarantined.
     fn begin_quarantine(&mut self, now: Time, number: u32, cause: QuarantineCause) -> bool {
         let health = &self.children.get(number).health;
         if health.is_quarantined() {
@@ -282,7 +284,7 @@ impl Scheduler {
         true
     }
 
-    /// Notes a success: the child is healthy.
+    /// Marks a child as healthy after a success. Returns whether it was quarantined or on trial.
     fn end_trial(&mut self, number: u32) -> bool {
         let health = &mut self.children.get_mut(number).health;
         health.streak.length = 0;
@@ -310,7 +312,7 @@ const QUARANTINE_MIN: Span = Span::secs(1);
 const QUARANTINE_MAX: Span = Span::secs(300);
 /// The cap on doublings of the quarantine, which is enough to exceed [`QUARANTINE_MAX`].
 const DOUBLINGS_MAX: u32 = 16;
-/// Bits of a fixed-point probability.
+/// The number of fractional bits in a fixed-point probability.
 const CHANCE_BITS: u32 = 40;
 /// A streak with a probability below 2^-N is not considered a coincidence. The value 20 means about
 /// one in a million.

@@ -1,10 +1,13 @@
-//! Finds tasks that wait at a child although another could start them (S1).
+//! Finds tasks to take back (recall) from one child because another child could start them. This
+//! keeps tasks from waiting while a suitable slot is free (guarantee S1).
 //!
-//! A parent knows from its own counts that tasks wait at a worker. It cannot know that of a
-//! foreman, whose site also serves other masters. So a foreman reports its **backlog**: the tasks
-//! that wait for a slot at any depth below it. A task is recalled only for a place where it would
-//! start (see `free_shapes`), and then goes to that place. A recall is only a request: the child
-//! returns the tasks that have not started.
+//! A parent can tell from its own counts whether tasks are waiting at a worker. It cannot tell for
+//! a foreman, whose site also serves other masters. A foreman therefore reports its **backlog**:
+//! the tasks that wait for a slot anywhere below it. A task is recalled only if a specific target
+//! child would start it (see `free_shapes`), and then goes to that target. A recall is only a
+//! request, and the child returns only tasks that have not started.
+//!
+//! A class is a queue of tasks with equal requirements.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +26,7 @@ pub(super) type WaitingByClass = BTreeMap<u32, (u32, u64)>;
 pub(super) struct Recalled {
     /// The child that had a free slot for the task.
     target: ChildId,
-    /// When a child has last returned the task.
+    /// When a child last returned the task.
     returned_at: Option<Time>,
 }
 
@@ -33,50 +36,50 @@ impl Scheduler {
         self.counts.leased > 0 && (self.prefetched > 0 || !self.backlogged.is_empty())
     }
 
-    /// Returns up to `most` leased tasks that may not have started, and for which other children
+    /// Returns up to `limit` leased tasks that may not have started, and for which other children
     /// have free slots.
     ///
     /// A foreman is asked for as many tasks as there are free slots. A worker is asked for all its
     /// waiting tasks, so that they can be redistributed, because the run time estimate was wrong.
     ///
     /// Costs O(children + unstarted tasks), and O(children with free cores) for each of their classes.
-    pub fn find_recall_candidates(&mut self, most: usize) -> Vec<Placement> {
-        let (mut targets, mut held) = (self.open_children_with_shapes(), Vec::new());
-        // The classes that would start nowhere.
+    pub fn find_recall_candidates(&mut self, limit: usize) -> Vec<Placement> {
+        let (mut targets, mut to_recall) = (self.open_children_with_shapes(), Vec::new());
+        // Remember the classes that no target can start, to skip their remaining tasks.
         let mut unplaceable = BTreeSet::new();
         for holder in self.children.numbers() {
-            if targets.is_empty() || held.len() >= most {
+            if targets.is_empty() || to_recall.len() >= limit {
                 break;
             }
             let child = self.children.get(holder);
             let (id, is_worker) = (child.id, child.kind == ChildKind::Worker);
-            // If a foreman sends no report, most recalled tasks are already running and will not
-            // take a slot, so the targets are restored afterwards.
-            let untouched = (!is_worker && child.report.is_none()).then(|| targets.clone());
+            // If a foreman sends no reports, most tasks recalled from it are already running and
+            // will not need a slot. Save the targets, to restore them afterwards.
+            let saved_targets = (!is_worker && child.report.is_none()).then(|| targets.clone());
             for task in self.candidates_for_recall(holder) {
                 let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
-                if held.len() >= most || unplaceable.contains(&class) {
+                if to_recall.len() >= limit || unplaceable.contains(&class) {
                     continue;
                 }
-                let is_other = |sched: &Scheduler, child: u32| {
+                let is_valid_target = |sched: &Scheduler, child: u32| {
                     child != holder && sched.may_move_to(task, child)
                 };
-                if is_worker && self.find_place(class, &targets, is_other).is_some() {
+                if is_worker && self.find_place(class, &targets, is_valid_target).is_some() {
                     self.stop_prefetching(class);
-                    held.push(Placement { key, child: id });
+                    to_recall.push(Placement { key, child: id });
                 } else if !is_worker
-                    && let Some(target) = self.take_place(class, &mut targets, is_other)
+                    && let Some(target) = self.take_place(class, &mut targets, is_valid_target)
                 {
-                    held.push(self.recall_for(task, holder, target));
-                } else if untouched.is_none()
+                    to_recall.push(self.recall_for(task, holder, target));
+                } else if saved_targets.is_none()
                     && self.find_place(class, &targets, |_, _| true).is_none()
                 {
                     unplaceable.insert(class);
                 }
             }
-            targets = untouched.unwrap_or(targets);
+            targets = saved_targets.unwrap_or(targets);
         }
-        held
+        to_recall
     }
 
     /// Finds a child among `targets` that would start a task of `class`, and subtracts the task from
@@ -110,10 +113,10 @@ impl Scheduler {
         })
     }
 
-    /// Whether a leased task may be recalled for a child.
+    /// Returns whether a leased task may be recalled in order to move it to `child`.
     ///
-    /// A foreman of an earlier release reports no shapes, so the task may have to wait there too.
-    /// Only a task's first move may therefore go to such a foreman.
+    /// A foreman on an earlier release does not report its free resources in detail, so the task
+    /// might have to wait there too. Only a task's first move may therefore go to one.
     pub(super) fn may_move_to(&self, task: u32, child: u32) -> bool {
         let target = self.children.get(child);
         let is_certain = target.kind == ChildKind::Worker
@@ -177,8 +180,8 @@ impl Scheduler {
         ))
     }
 
-    /// Returns the tasks to recall from a worker in order to get back waiting tasks like `key`.
-    /// Only the worker knows which tasks have not started.
+    /// Returns the tasks of `key`'s class that may be waiting at the same child. All are recalled,
+    /// because only the worker knows which ones have not started.
     pub fn unstarted_like(&mut self, key: TaskKey) -> Vec<Placement> {
         let task = self.tasks.find(key).map(|task| self.tasks.get(task));
         let Some((class, holder)) = task.and_then(|task| Some((task.class, task.state.child()?)))
@@ -187,30 +190,30 @@ impl Scheduler {
         };
         let child = self.children.get(holder).id;
         let tasks = self.candidates_for_recall(holder).into_iter();
-        let alike = (tasks.map(|task| self.tasks.get(task))).filter(|task| task.class == class);
-        let held = Vec::from_iter(alike.map(|task| Placement {
+        let same_class = (tasks.map(|task| self.tasks.get(task))).filter(|task| task.class == class);
+        let to_recall = Vec::from_iter(same_class.map(|task| Placement {
             key: task.key,
             child,
         }));
-        if !held.is_empty() {
+        if !to_recall.is_empty() {
             self.stop_prefetching(class);
         }
-        held
+        to_recall
     }
 
-    /// Returns the tasks that wait for a slot here or below, at most `most` of each master.
-    pub fn backlog(&self, most: usize) -> BTreeMap<MasterId, Vec<TaskKey>> {
+    /// Returns the tasks that wait for a slot here or below, up to `limit` per master.
+    pub fn backlog(&self, limit: usize) -> BTreeMap<MasterId, Vec<TaskKey>> {
         let mut backlog: BTreeMap<MasterId, Vec<TaskKey>> = BTreeMap::new();
         let mut add = |task: u32| {
             let key = self.tasks.get(task).key;
             let keys = backlog.entry(key.master).or_default();
-            keys.extend((keys.len() < most).then_some(key));
+            keys.extend((keys.len() < limit).then_some(key));
         };
         // Include tasks of each class, because the free slots elsewhere may fit only one class.
-        let each = (most / self.order.all().len().max(1)).max(1);
+        let per_class = (limit / self.order.all().len().max(1)).max(1);
         for rank in self.order.all() {
             let queue = &self.classes.get(rank.class).queue;
-            self.tasks.iter(queue).take(each).for_each(&mut add);
+            self.tasks.iter(queue).take(per_class).for_each(&mut add);
         }
         for child in self
             .children
@@ -223,10 +226,10 @@ impl Scheduler {
                     .for_each(&mut add);
                 continue;
             }
-            let mut left: BTreeMap<u32, u32> = child.prefetched_by_class().collect();
+            let mut remaining: BTreeMap<u32, u32> = child.prefetched_by_class().collect();
             for task in self.candidates_for_recall(child.number) {
-                if let Some(left @ 1..) = left.get_mut(&self.tasks.get(task).class) {
-                    *left -= 1;
+                if let Some(remaining @ 1..) = remaining.get_mut(&self.tasks.get(task).class) {
+                    *remaining -= 1;
                     add(task);
                 }
             }
@@ -262,7 +265,7 @@ impl Scheduler {
 
     /// Returns the number of leases of each class that wait for a slot at children.
     pub(super) fn waiting_at_children(&self) -> BTreeMap<u32, u32> {
-        let mut all = BTreeMap::new();
+        let mut totals = BTreeMap::new();
         for child in self.children.iter() {
             let mut waiting = self.reported_backlog(child.number);
             for (class, prefetched) in child.prefetched_by_class() {
@@ -270,10 +273,10 @@ impl Scheduler {
                 *reported = prefetched.max(*reported);
             }
             for (class, (count, _)) in waiting {
-                *all.entry(class).or_default() += count;
+                *totals.entry(class).or_default() += count;
             }
         }
-        all
+        totals
     }
 
     /// Whether a child is a foreman.
@@ -289,7 +292,8 @@ impl Scheduler {
             let keys = site.waiting.values().flatten();
             return keys.filter_map(|key| self.task_at(*key, number)).collect();
         }
-        // A foreman of an earlier release reports nothing, and any of its tasks may wait.
+        // Without a report, which foremen on earlier releases do not send, any of a foreman's tasks
+        // may be waiting.
         let is_foreman = child.kind == ChildKind::Foreman;
         if !is_foreman && child.prefetched_leases() == 0 {
             return Vec::new();
@@ -298,7 +302,8 @@ impl Scheduler {
         let mut tasks: Vec<u32> = (self.tasks.iter(&child.leases))
             .filter(|task| is_foreman || classes.contains(&self.tasks.get(*task).class))
             .filter(|task| !self.is_speculative_run(*task))
-            // `overdue` decides whether a site should stop fetching large inputs.
+            // Skip tasks whose large inputs a site is still fetching, because `overdue` handles
+            // those.
             .filter(|task| !is_foreman || !self.estimates.fetches.contains_key(task))
             .collect();
         tasks.reverse();

@@ -1,14 +1,15 @@
-//! Reservations and backfill, for wide tasks that can start only after several tasks have ended.
+//! Reservations and backfill for wide tasks, which need so many resources that several other tasks
+//! must end first.
 //!
-//! Without them, narrow tasks would take each core that becomes free, and a wide task would never
-//! start. So a blocked class reserves one worker for each of its tasks that is ahead in the order
-//! of service, and prefers the workers that will have enough free resources first. A later task may
-//! still start on a reserved worker if it will finish in time, or if it fits alongside the wide
-//! task (backfill).
+//! Without reservations, narrow tasks would take each core that becomes free, and a wide task would
+//! never start. A blocked class (a queue of tasks with equal requirements that found no slot)
+//! therefore reserves one worker for each of its tasks that is ahead in the scheduling order. It
+//! prefers the workers that will have enough free resources first. A later task may still start on
+//! a reserved worker if it will finish in time, or if it fits alongside the wide task (backfill).
 //!
 //! A worker is only considered when a later task is about to start on it, so busy workers cost
-//! nothing. A foreman makes its own reservations, so it is sent the wide task even if its site is
-//! full.
+//! nothing. A foreman makes its own reservations, so the wide task is sent (handed over) to it even
+//! if its site is full.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,9 +27,9 @@ pub(super) struct Reservations {
     /// The class for which each worker is reserved.
     by_worker: BTreeMap<u32, (u32, Opening)>,
     by_class: BTreeMap<u32, BTreeSet<Opening>>,
-    /// The time at which backfill is tried again. Forecasts grow while tasks keep running.
+    /// When to try backfill again. The predicted gaps grow when tasks run longer than expected.
     review_at: Option<Time>,
-    /// Workers that other classes have to look at again, usually because they are no longer reserved.
+    /// Workers that other classes must reconsider, usually because they are no longer reserved.
     released: Vec<u32>,
     /// The classes whose first task goes to a full foreman after this pass, with that foreman.
     handed_over: BTreeMap<u32, u32>,
@@ -80,7 +81,8 @@ impl Reservations {
         self.released.retain(|released| *released != child);
     }
 
-    /// Forgets the hand-overs that a search outside a pass has planned, and begins a due review.
+    /// Prepares for a scheduling pass. Drops hand-overs that were planned outside a pass, and
+    /// reopens the reserved workers for backfill if a review is due.
     pub fn begin_pass(&mut self, now: Time) {
         self.handed_over.clear();
         if self.review_at.take_if(|at| *at <= now).is_some() {
@@ -101,8 +103,9 @@ impl Reservations {
         self.released.pop()
     }
 
-    /// Reserves a worker if its opening is among the `due` earliest of the class.
-    fn offer(&mut self, class: u32, opening: Opening, due: u32) -> bool {
+    /// Reserves a worker if its opening is among the class's `tasks_ahead` earliest openings. Returns
+    /// whether it is.
+    fn offer(&mut self, class: u32, opening: Opening, tasks_ahead: u32) -> bool {
         let was_reserved = self.class_at(opening.worker) == Some(class);
         if was_reserved {
             self.insert(class, opening);
@@ -111,10 +114,10 @@ impl Reservations {
             .by_class
             .get(&class)
             .into_iter()
-            .flat_map(|all| all.range(..opening));
-        let is_needed = self.count(class) < due || earlier.count() < due as usize;
+            .flat_map(|openings| openings.range(..opening));
+        let is_needed = self.count(class) < tasks_ahead || earlier.count() < tasks_ahead as usize;
         if is_needed && !was_reserved {
-            if self.count(class) >= due {
+            if self.count(class) >= tasks_ahead {
                 self.release_latest(class);
             }
             self.insert(class, opening);
@@ -157,13 +160,13 @@ impl Reservations {
     }
 
     pub fn count(&self, class: u32) -> u32 {
-        self.by_class.get(&class).map_or(0, |all| all.len() as u32)
+        self.by_class.get(&class).map_or(0, |openings| openings.len() as u32)
     }
 }
 
 impl Scheduler {
-    /// Returns whether the next task of `class` may take a free slot at a child, although classes
-    /// that are ahead of it wait for more resources. Reserves the child if one of them needs it.
+    /// Returns whether the next task of `class` may take a free slot at `child` without delaying
+    /// the blocked classes ahead of it. Reserves the child if one of those classes needs it.
     pub(super) fn leaves_room(&mut self, class: u32, child: u32) -> bool {
         for index in 0..self.pass.blocked.len() {
             let blocked = self.pass.blocked[index];
@@ -178,9 +181,9 @@ impl Scheduler {
                 continue;
             }
             let position = self.rank(class).map_or(u64::MAX, |rank| rank.position);
-            let due = self.count_due(blocked, class, position).max(1);
-            let (opening, used_then) = self.forecast(blocked, child);
-            if self.reserve(blocked, opening, due) {
+            let tasks_ahead = self.count_due(blocked, class, position).max(1);
+            let (opening, used_at_opening) = self.forecast(blocked, child);
+            if self.reserve(blocked, opening, tasks_ahead) {
                 self.reservations
                     .review_at
                     .get_or_insert(self.now + REVIEW_INTERVAL);
@@ -188,7 +191,7 @@ impl Scheduler {
                 return self
                     .children
                     .get(child)
-                    .has_room_beside(&used_then, request)
+                    .has_room_beside(&used_at_opening, request)
                     || self
                         .backfill_time(class)
                         .is_some_and(|bound| self.now + bound <= opening.at);
@@ -247,8 +250,8 @@ impl Scheduler {
         }
     }
 
-    /// Gives a foreman one more task of a blocked class, if tasks that are behind it wait there. They
-    /// would otherwise take a worker as soon as its wide task ends.
+    /// Sends a foreman one more task from a blocked class if narrower tasks that rank behind it are
+    /// waiting there. Otherwise those tasks would take a worker as soon as its wide task ends.
     pub(super) fn overtake_at_sites(&mut self) {
         if self.pass.blocked.is_empty() || !self.classes.has_several() {
             return;
@@ -258,20 +261,20 @@ impl Scheduler {
                 let cores_of = |class: u32| {
                     u64::from(self.classes.get(class).spec.request.resources.cores_milli)
                 };
-                let (mut own, mut behind) = (0, 0);
+                let (mut wide_count, mut narrow_cores) = (0, 0);
                 for (&other, &(count, last)) in &waiting {
                     if other == class {
-                        own = count;
+                        wide_count = count;
                     } else if cores_of(other) < cores_of(class)
                         && self.count_due(class, other, last) > 0
                     {
-                        behind += u64::from(count) * cores_of(other);
+                        narrow_cores += u64::from(count) * cores_of(other);
                     }
                 }
                 let child = self.children.get(foreman);
                 let slots = child.class_slots(class, &self.classes.get(class).spec.request);
-                if u64::from(own) * cores_of(class) < behind
-                    && own < slots
+                if u64::from(wide_count) * cores_of(class) < narrow_cores
+                    && wide_count < slots
                     && self.could_run(class, child)
                 {
                     self.reservations
@@ -283,8 +286,8 @@ impl Scheduler {
         }
     }
 
-    /// Returns the gap that a task of a class needs on a reserved worker. A long gap may take one
-    /// task of an unmeasured class, which otherwise might not be measured until the gap is over.
+    /// Returns how long a gap a task needs for backfill. If the run time is unknown, one task may
+    /// try a long gap, because the class might otherwise stay unmeasured until the gap is over.
     fn backfill_time(&self, class: u32) -> Option<Span> {
         let may_probe = self.classes.get(class).leased == 0;
         self.run_time_bound(class)
@@ -297,10 +300,10 @@ impl Scheduler {
     }
 
     /// Assigns to foremen the tasks for which they must reserve workers. Returns whether all these
-    /// tasks fit in `out`, which is limited to `full` entries.
+    /// tasks fit in `out`, which is limited to `out_len_max` entries.
     pub(super) fn hand_over(
         &mut self,
-        full: usize,
+        out_len_max: usize,
         task_inputs: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> bool {
@@ -311,7 +314,7 @@ impl Scheduler {
             let Some(child) = self.reservations.handed_over.remove(&class) else {
                 continue;
             };
-            if out.len() >= full {
+            if out.len() >= out_len_max {
                 return false;
             }
             let queue = &self.classes.get(class).queue;
@@ -332,16 +335,17 @@ impl Scheduler {
         true
     }
 
-    /// Whether a site has more workers than other tasks that were handed over before this class's
-    /// task. Further tasks would only wait there, and might have to move with their inputs.
+    /// Returns whether a site has more workers than comparable classes that are already waiting
+    /// there. If not, another task would only wait too, and might later have to move with its
+    /// inputs.
     fn has_worker_to_reserve(&self, class: u32, foreman: u32) -> bool {
-        let (site, own) = (self.children.get(foreman), self.classes.get(class));
+        let (site, entry) = (self.children.get(foreman), self.classes.get(class));
         let is_ahead = |number: u32| {
             let other = self.classes.get(number);
             number != class
                 && (other.person, other.supply, other.category)
-                    == (own.person, own.supply, own.category)
-                && other.spec.policy.priority >= own.spec.policy.priority
+                    == (entry.person, entry.supply, entry.category)
+                && other.spec.policy.priority >= entry.spec.policy.priority
         };
         let ahead = site
             .prefetched_by_class()
@@ -365,38 +369,39 @@ impl Scheduler {
         }
     }
 
-    fn reserve(&mut self, class: u32, opening: Opening, due: u32) -> bool {
-        // A worker whose task takes longer than expected must not keep its place for ever.
+    fn reserve(&mut self, class: u32, opening: Opening, tasks_ahead: u32) -> bool {
+        // Update the overdue forecasts first, so that a worker whose task overruns can lose its
+        // reservation to a better worker.
         while let Some(worker) = self.reservations.overdue(self.now, class) {
             let (later, _) = self.forecast(class, worker);
             self.reservations.insert(class, later);
         }
-        self.reservations.offer(class, opening, due)
+        self.reservations.offer(class, opening, tasks_ahead)
     }
 
-    /// Counts the ready tasks of `class` that are served before the task of class `rival` at
-    /// `position`. Counting stops once there are enough tasks to justify one more reservation.
+    /// Counts the ready tasks in `class` that rank ahead of `rival`'s task at `position`. Stops
+    /// counting once there are enough to justify one more reservation.
     fn count_due(&self, class: u32, rival: u32, position: u64) -> u32 {
-        let most = self.reservations.count(class) + 1;
-        let (own, rival) = (self.classes.get(class), self.classes.get(rival));
-        let (request, total) = (&own.spec.request, &self.total);
-        let all_if = |is_ahead: bool| if is_ahead { most } else { 0 };
-        let due = if own.supply != rival.supply {
-            all_if(own.supply < rival.supply)
-        } else if own.master != rival.master {
+        let count_max = self.reservations.count(class) + 1;
+        let (entry, rival) = (self.classes.get(class), self.classes.get(rival));
+        let (request, total) = (&entry.spec.request, &self.total);
+        let all_if = |is_ahead: bool| if is_ahead { count_max } else { 0 };
+        let tasks_ahead = if entry.supply != rival.supply {
+            all_if(entry.supply < rival.supply)
+        } else if entry.master != rival.master {
             self.classes
                 .projects
-                .tasks_before(own.master, rival.master, request, total)
-        } else if own.spec.policy.priority != rival.spec.policy.priority {
-            all_if(own.spec.policy.priority > rival.spec.policy.priority)
-        } else if own.person != rival.person {
+                .tasks_before(entry.master, rival.master, request, total)
+        } else if entry.spec.policy.priority != rival.spec.policy.priority {
+            all_if(entry.spec.policy.priority > rival.spec.policy.priority)
+        } else if entry.person != rival.person {
             self.classes
                 .people
-                .tasks_before(own.person, rival.person, request, total)
+                .tasks_before(entry.person, rival.person, request, total)
         } else {
-            own.queue.count_before(&self.tasks, position, most)
+            entry.queue.count_before(&self.tasks, position, count_max)
         };
-        due.min(self.startable_count(class))
+        tasks_ahead.min(self.startable_count(class))
     }
 
     /// Predicts when a worker will have enough free resources for a task of `class`, and what is
@@ -424,8 +429,8 @@ impl Scheduler {
         (opening, used)
     }
 
-    /// Predicts the end of a leased task: by its time limit, or by the run times of its category.
-    /// A task that is overdue or of an unmeasured category is judged by how long it has run.
+    /// Predicts when a leased task will end, from its time limit or its category's run times. For
+    /// an overdue or unmeasured task, extrapolates from the time that it has run so far.
     fn expected_end(&self, task: u32) -> Time {
         let task = self.tasks.get(task);
         let (SchedulingState::Leased { since, .. } | SchedulingState::Running { since, .. }) =
@@ -434,18 +439,19 @@ impl Scheduler {
             return self.now;
         };
         let elapsed = self.now.since(since);
-        let left = match (
+        let remaining = match (
             self.classes.get(task.class).spec.policy.wall_max,
             self.usual_run_time(task.class),
         ) {
             (Some(limit), _) => limit.0.saturating_sub(elapsed.0),
-            (None, Some(usual)) => usual.0.saturating_sub(elapsed.0).max(elapsed.0 / 4),
+            (None, Some(typical)) => typical.0.saturating_sub(elapsed.0).max(elapsed.0 / 4),
             (None, None) => elapsed.max(UNMEASURED_LEFT_MIN).0,
         };
-        self.now + Span(left)
+        self.now + Span(remaining)
     }
 
-    /// Whether the tasks of a class need more of something than other tasks at a child.
+    /// Returns whether a class needs more of any resource than some class that is leased to
+    /// `child`.
     fn is_larger_than_others(&self, class: u32, child: u32) -> bool {
         let request = &self.classes.get(class).spec.request;
         let leased = self
@@ -476,5 +482,5 @@ const CLASSES_COMPARED_MAX: usize = 64;
 const UNMEASURED_LEFT_MIN: Span = Span::secs(60);
 /// The shortest gap in which a task of unknown run time is tried.
 const PROBED_GAP_MIN: Span = Span::secs(30 * 60);
-/// The time between two tries to backfill a reserved worker at which nothing has changed.
+/// How often backfill is retried on a reserved worker that has not changed.
 const REVIEW_INTERVAL: Span = Span::secs(60);

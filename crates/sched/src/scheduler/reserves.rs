@@ -1,11 +1,14 @@
-//! How the reserves of sites affect a master's queue (F8).
+//! Adjusts a master's scheduling order for reserves. A reserve is a set of waiting tasks that a
+//! site may start while its master is unreachable (guarantee F8). It is unrelated to the worker
+//! reservations in `reservation`.
 //!
-//! A task in a reserve stays in its queue, and any child may get it. Only the order changes:
+//! A task in a reserve stays in the queue of its class (tasks with equal requirements), and may be
+//! leased to any worker or foreman. Only the order changes:
 //!
-//! - A site prefers the tasks of its own reserve, because it already has their inputs. It may take
-//!   such a task up to one round of all slots early.
-//! - The reserve of a disconnected site goes last within its person and priority, in reverse order,
-//!   because the site is working through the same tasks from the front.
+//! - A site prefers tasks from its own reserve, because it already has their inputs. It may skip
+//!   ahead by up to one round: as many tasks as all workers can run at once.
+//! - Tasks in a disconnected site's reserve go last among those with the same submitter and
+//!   priority. Their order is reversed, because the site is working through them from the front.
 //!
 //! The master decides which site holds which task, with the help of [`QueueWalk`].
 
@@ -37,7 +40,7 @@ pub enum ReserveHint {
 pub(super) struct ReservedTasks {
     by_task: FxHashMap<u32, Option<StagedTask>>,
     staged: BTreeSet<StagedTask>,
-    /// Reserved tasks that have left their queue since the master last asked.
+    /// Reserve tasks that have left their queue since the last call to `take_unreserved`.
     departed: Vec<TaskKey>,
 }
 
@@ -45,14 +48,15 @@ pub(super) struct ReservedTasks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct StagedTask {
     child: ChildId,
-    /// The task's step in the ladder of sizes. A step has one person and one priority.
+    /// The task's group of similarly sized classes (see `ladder`). All tasks in a step have the
+    /// same submitter and priority.
     step: u32,
     position: u64,
     task: u32,
 }
 
 impl ReservedTasks {
-    /// Notes that a task leaves its queue, which ends its place in a reserve.
+    /// Records that a task has left its queue, which also removes it from its reserve.
     #[inline]
     pub fn note_departure(&mut self, task: u32, key: TaskKey) {
         if !self.by_task.is_empty() && self.remove(task) {
@@ -70,7 +74,8 @@ impl ReservedTasks {
 }
 
 impl Scheduler {
-    /// Marks a waiting task as reserved, or removes the mark. Other tasks are ignored.
+    /// Marks a waiting task as being in a reserve, or removes the mark. Does nothing if the task is
+    /// not waiting.
     pub fn set_reserve_hint(&mut self, key: TaskKey, hint: Option<ReserveHint>) {
         let Some(task) = self.tasks.find(key) else {
             return;
@@ -115,7 +120,8 @@ impl Scheduler {
         std::mem::take(&mut self.reserved.departed)
     }
 
-    /// Describes the tasks of a class, unless only the master can limit how many of them run.
+    /// Describes a class's tasks. Returns `None` if they cannot be in a reserve, because they have
+    /// a limit that only the master can enforce.
     pub fn describe_reservable(&self, class: ClassId) -> Option<WaitingTasks> {
         let spec = &self.classes.get(class.0).spec;
         (spec.group.is_none() && spec.of_project.is_empty()).then(|| self.describe_class(class.0))
@@ -134,8 +140,8 @@ impl Scheduler {
         !self.project_resources().is_empty() && self.tasks.find(key).is_some_and(uses)
     }
 
-    /// Returns how many tasks of a class a site runs at once: with its present workers, and with its
-    /// pools at their full size.
+    /// Returns how many tasks of a class a site can run at once: first with its current workers,
+    /// and second with its worker pools at full size.
     pub fn reserve_slots(
         &self,
         class: ClassId,
@@ -149,32 +155,32 @@ impl Scheduler {
         else {
             return (0, 0);
         };
-        let known = self.classes.get(class.0);
-        let request = &known.spec.request;
-        // A site without workers has no capabilities yet.
+        let entry = self.classes.get(class.0);
+        let request = &entry.spec.request;
+        // Skip the capability check for a site without workers, which reports no capabilities yet.
         let is_too_old =
-            child.capabilities != Capabilities::NONE && !child.capabilities.contains(known.needs);
+            child.capabilities != Capabilities::NONE && !child.capabilities.contains(entry.needs);
         if is_too_old
-            || child.has_name_among(&known.spec.excluded)
+            || child.has_name_among(&entry.spec.excluded)
             || Self::failing_until(class.0, child).is_some()
         {
             return (0, 0);
         }
-        let present = child.class_slots(class.0, request);
+        let current_slots = child.class_slots(class.0, request);
         let fitting = child
             .shapes
             .iter()
             .filter(|(shape, _)| request.resources.fits(shape));
         let workers: u32 = fitting.map(|(_, count)| count).sum();
-        let usual = (present / workers.max(1)).max(1);
-        let of_pools = offer
+        let slots_per_worker = (current_slots / workers.max(1)).max(1);
+        let pool_slots = offer
             .pools
             .iter()
-            .map(|pool| pool.slots(request, usual))
+            .map(|pool| pool.slots(request, slots_per_worker))
             .fold(0, u64::saturating_add);
         let allowed = offer.cores_milli_max.unwrap_or(u64::MAX)
             / u64::from(request.resources.cores_milli.max(1));
-        (present.into(), of_pools.min(allowed))
+        (current_slots.into(), pool_slots.min(allowed))
     }
 
     /// Returns the expected run time of a class at a site. The site's speed comes from long-term
@@ -196,8 +202,8 @@ impl Scheduler {
         Some(Span(everywhere.recent()?.0.saturating_mul(percent) / 100))
     }
 
-    /// Returns a task of the child's own reserve that the child should get because it has the inputs.
-    /// The child would otherwise get `suited`, or else `first`, the head of the queue.
+    /// Returns a task from `child`'s own reserve to lease in place of the default choice, which is
+    /// `suited` or else `first`, the head of the queue.
     pub(super) fn own_reserved_task(
         &mut self,
         first: u32,
@@ -214,12 +220,12 @@ impl Scheduler {
             child: self.children.get(child).id,
             ..(*self.reserved.by_task.get(&first)?)?
         };
-        let own = *self.reserved.staged.range(from..).next()?;
-        let is_allowed = (own.child, own.step) == (from.child, from.step)
-            && own.task != suited.unwrap_or(first)
-            && self.is_within_round(first, own.position)
-            && self.may_get(own.task, child, kind);
-        is_allowed.then_some(own.task)
+        let candidate = *self.reserved.staged.range(from..).next()?;
+        let is_allowed = (candidate.child, candidate.step) == (from.child, from.step)
+            && candidate.task != suited.unwrap_or(first)
+            && self.is_within_round(first, candidate.position)
+            && self.may_get(candidate.task, child, kind);
+        is_allowed.then_some(candidate.task)
     }
 
     /// Whether a waiting task is in the reserve of a disconnected site.
@@ -227,8 +233,8 @@ impl Scheduler {
         self.tasks.position(task) == last_position(self.tasks.get(task).key)
     }
 
-    /// Whether at most one round of all slots waits before `position`, among the tasks of the same
-    /// person and priority as `first`.
+    /// Returns whether at most one round of tasks waits before `position`, among those with the
+    /// same submitter and priority as `first`.
     fn is_within_round(&self, first: u32, position: u64) -> bool {
         let class = self.tasks.get(first).class;
         let cores_milli = self
@@ -250,16 +256,16 @@ impl Scheduler {
         let earlier = followers
             .take_while(|rank| rank.position < position)
             .map(|rank| rank.class);
-        let left = std::iter::once(class)
+        let remaining = std::iter::once(class)
             .chain(earlier)
-            .try_fold(round, |left, class| {
-                left.checked_sub(self.classes.get(class).queue.count_before(
+            .try_fold(round, |remaining, class| {
+                remaining.checked_sub(self.classes.get(class).queue.count_before(
                     &self.tasks,
                     position,
-                    left.saturating_add(1),
+                    remaining.saturating_add(1),
                 ))
             });
-        left.is_some()
+        remaining.is_some()
     }
 }
 
@@ -267,8 +273,8 @@ fn last_position(key: TaskKey) -> u64 {
     u64::MAX - 1 - key.task.0
 }
 
-/// Iterates over a master's waiting tasks in the expected order of service: by priority, then with
-/// equal core time for each person, then by position.
+/// Iterates over a master's waiting tasks in their expected scheduling order: by priority, then
+/// giving each submitter equal core time, then by queue position.
 #[derive(Debug)]
 pub struct QueueWalk<'a> {
     sched: &'a Scheduler,
@@ -341,7 +347,8 @@ impl Iterator for QueueWalk<'_> {
                 .max(1);
             turn.core_time += u128::from(run_time.0) * u128::from(cores_milli);
             self.queues.insert(turn, heads);
-            // A task that has failed on some host needs the master to choose its next host.
+            // Skip tasks that have failed on some host, because the master must choose their next
+            // host.
             if self.sched.moves_of(task.key) == 0 && !self.sched.too_small.contains_key(&task.key) {
                 return Some((task.key, ClassId(task.class)));
             }

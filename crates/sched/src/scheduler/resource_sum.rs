@@ -5,7 +5,7 @@ use muster_proto::counted::Counted;
 use muster_proto::fit::{Request, WHOLE_GPU};
 use muster_proto::wire::FreeShape;
 
-/// A sum of resources over shapes or leases; saturates.
+/// The total resources of several workers or tasks. Additions saturate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ResourceSum {
     pub cores_milli: u64,
@@ -57,10 +57,10 @@ impl ResourceSum {
 
     /// Converts the sum to `Resources`, rounding a fractional GPU up.
     pub fn to_resources(self) -> Resources {
-        let narrow = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
+        let to_u32 = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
         Resources {
-            cores_milli: narrow(self.cores_milli),
-            gpus: narrow(self.gpus_milli.div_ceil(WHOLE_GPU.into())),
+            cores_milli: to_u32(self.cores_milli),
+            gpus: to_u32(self.gpus_milli.div_ceil(WHOLE_GPU.into())),
             memory_bytes: self.memory_bytes,
             disk_bytes: self.disk_bytes,
         }
@@ -73,17 +73,17 @@ impl ResourceSum {
 
     /// Returns how many times a request fits into these resources.
     pub fn slots(&self, request: &Request) -> u32 {
-        let each = ResourceSum::of(request);
+        let per_task = ResourceSum::of(request);
         let times = [
-            self.cores_milli.checked_div(each.cores_milli),
-            self.gpus_milli.checked_div(each.gpus_milli),
-            self.memory_bytes.checked_div(each.memory_bytes),
-            self.disk_bytes.checked_div(each.disk_bytes),
+            self.cores_milli.checked_div(per_task.cores_milli),
+            self.gpus_milli.checked_div(per_task.gpus_milli),
+            self.memory_bytes.checked_div(per_task.memory_bytes),
+            self.disk_bytes.checked_div(per_task.disk_bytes),
         ];
         u32::try_from(times.into_iter().flatten().min().unwrap_or(1)).unwrap_or(u32::MAX)
     }
 
-    /// Keeps the cores, and the other resources of which `wanted` has any.
+    /// Zeroes each resource that is zero in `wanted`. Always keeps the cores.
     pub fn restricted_to(self, wanted: &ResourceSum) -> ResourceSum {
         let keep = |amount: u64, wanted: u64| if wanted > 0 { amount } else { 0 };
         ResourceSum {
@@ -94,8 +94,8 @@ impl ResourceSum {
         }
     }
 
-    /// Zeroes memory and disk space if `used` takes a smaller fraction of their `total` than of the
-    /// cores.
+    /// Zeroes memory and disk space unless they are a bottleneck, that is, unless their utilisation
+    /// (`used` over `total`) is at least that of the cores.
     pub fn without_ample(self, used: &ResourceSum, total: &ResourceSum) -> ResourceSum {
         let keep = |amount_of: fn(&ResourceSum) -> u64| {
             let filled = u128::from(amount_of(used)) * u128::from(total.cores_milli);
@@ -116,11 +116,11 @@ impl ResourceSum {
     pub fn add(&mut self, request: &Request, times: u32) {
         let amount = &request.resources;
         let times = u64::from(times);
-        let more = |sum: &mut u64, each: u64| *sum = sum.saturating_add(each.saturating_mul(times));
-        more(&mut self.cores_milli, amount.cores_milli.into());
-        more(&mut self.gpus_milli, request.gpu_milli());
-        more(&mut self.memory_bytes, amount.memory_bytes);
-        more(&mut self.disk_bytes, amount.disk_bytes);
+        let add_to = |sum: &mut u64, per_task: u64| *sum = sum.saturating_add(per_task.saturating_mul(times));
+        add_to(&mut self.cores_milli, amount.cores_milli.into());
+        add_to(&mut self.gpus_milli, request.gpu_milli());
+        add_to(&mut self.memory_bytes, amount.memory_bytes);
+        add_to(&mut self.disk_bytes, amount.disk_bytes);
     }
 
     pub fn subtract(&mut self, request: &Request) {
@@ -132,40 +132,41 @@ impl ResourceSum {
     }
 
     pub fn add_sum(&mut self, other: &ResourceSum) {
-        let more = |sum: &mut u64, other: u64| *sum = sum.saturating_add(other);
-        more(&mut self.cores_milli, other.cores_milli);
-        more(&mut self.gpus_milli, other.gpus_milli);
-        more(&mut self.memory_bytes, other.memory_bytes);
-        more(&mut self.disk_bytes, other.disk_bytes);
+        let add_to = |sum: &mut u64, other: u64| *sum = sum.saturating_add(other);
+        add_to(&mut self.cores_milli, other.cores_milli);
+        add_to(&mut self.gpus_milli, other.gpus_milli);
+        add_to(&mut self.memory_bytes, other.memory_bytes);
+        add_to(&mut self.disk_bytes, other.disk_bytes);
     }
 
     pub fn subtract_sum(&mut self, other: &ResourceSum) {
-        let less = |sum: &mut u64, other: u64| *sum = sum.saturating_sub(other);
-        less(&mut self.cores_milli, other.cores_milli);
-        less(&mut self.gpus_milli, other.gpus_milli);
-        less(&mut self.memory_bytes, other.memory_bytes);
-        less(&mut self.disk_bytes, other.disk_bytes);
+        let subtract_from = |sum: &mut u64, other: u64| *sum = sum.saturating_sub(other);
+        subtract_from(&mut self.cores_milli, other.cores_milli);
+        subtract_from(&mut self.gpus_milli, other.gpus_milli);
+        subtract_from(&mut self.memory_bytes, other.memory_bytes);
+        subtract_from(&mut self.disk_bytes, other.disk_bytes);
     }
 
     /// Returns the dominant share: the largest fraction of `total` over all resources, in units of
     /// 2^-20.
     pub fn dominant_share(&self, total: &ResourceSum) -> u64 {
-        let part = |used: u64, total: u64| match total {
+        let fraction = |used: u64, total: u64| match total {
             0 => 0,
             total => {
                 u64::try_from((u128::from(used) << 20) / u128::from(total)).unwrap_or(u64::MAX)
             }
         };
-        let parts = [
-            part(self.cores_milli, total.cores_milli),
-            part(self.gpus_milli, total.gpus_milli),
-            part(self.memory_bytes, total.memory_bytes),
-            part(self.disk_bytes, total.disk_bytes),
+        let fractions = [
+            fraction(self.cores_milli, total.cores_milli),
+            fraction(self.gpus_milli, total.gpus_milli),
+            fraction(self.memory_bytes, total.memory_bytes),
+            fraction(self.disk_bytes, total.disk_bytes),
         ];
-        parts.into_iter().fold(0, u64::max)
+        fractions.into_iter().fold(0, u64::max)
     }
 
-    /// Whether `request` fits into `total` on top of `self`, which is within `total`.
+    /// Returns whether `request` fits into `total` in addition to `self`. `self` must not exceed
+    /// `total`.
     pub fn leaves_room_for(&self, total: &ResourceSum, request: &Request) -> bool {
         let amount = &request.resources;
         u64::from(amount.cores_milli) <= total.cores_milli - self.cores_milli
@@ -175,7 +176,7 @@ impl ResourceSum {
     }
 }
 
-/// What the tasks at one child occupy, including counted resources.
+/// The resources in use at one worker or site, including counted resources such as licences.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Occupancy {
     pub sum: ResourceSum,

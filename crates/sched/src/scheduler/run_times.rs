@@ -1,4 +1,5 @@
-//! Measured run times for each category of tasks, both overall and per child.
+//! Run time statistics for each task category. A category can be shared by several classes (queues
+//! of tasks with equal requirements).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,20 +9,20 @@ use muster_proto::Span;
 use super::estimates::CategoryEstimate;
 use super::quarantine::EndCounts;
 
-/// The mean of run times, plain and exponentially weighted.
+/// Tracks the arithmetic mean and an exponential moving average of run times.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RunTimes {
     samples: u64,
     total_us: u64,
-    /// The weighted mean in units of 1/256 us, so that bit shifts do not lose the precision of
+    /// The moving average in units of 1/256 us, so that bit shifts do not lose the precision of
     /// short runs.
     recent: u64,
     is_outdated: bool,
 }
 
 impl RunTimes {
-    /// Restarts the weighted mean at the next sample, because the earlier samples no longer predict
-    /// run times.
+    /// Makes the next sample replace the moving average. Used when earlier samples no longer
+    /// predict run times.
     pub fn restart(&mut self) {
         self.is_outdated = self.samples > 0;
     }
@@ -39,24 +40,24 @@ impl RunTimes {
         self.total_us = self.total_us.saturating_add(wall);
     }
 
-    /// Adds the run time of an attempt that was stopped early. The mean is the total time divided
-    /// by the number of finished attempts.
+    /// Adds the run time of an attempt that was stopped early. It raises the total time but not the
+    /// sample count, so it increases the arithmetic mean.
     pub fn add_unfinished(&mut self, wall: Span) {
         self.total_us = self.total_us.saturating_add(wall.0.min(WALL_US_MAX));
     }
 
-    /// The weighted mean, at least 1 us; none before the first run.
+    /// Returns the moving average (at least 1 us), or `None` before the first sample.
     pub fn recent(&self) -> Option<Span> {
         (self.samples > 0).then_some(Span((self.recent >> SCALE_BITS).max(1)))
     }
 
-    /// The plain mean of at least `samples` runs, at least 1 us.
-    pub fn mean(&self, samples: u64) -> Option<Span> {
-        (self.samples >= samples).then(|| Span((self.total_us / self.samples.max(1)).max(1)))
+    /// Returns the arithmetic mean (at least 1 us), or `None` with fewer than `min_samples` samples.
+    pub fn mean(&self, min_samples: u64) -> Option<Span> {
+        (self.samples >= min_samples).then(|| Span((self.total_us / self.samples.max(1)).max(1)))
     }
 }
 
-/// A category of tasks, and how long they run.
+/// The statistics for one category.
 #[derive(Debug)]
 pub(super) struct Category {
     name: Arc<str>,
@@ -148,7 +149,7 @@ impl Categories {
     }
 }
 
-/// Each new run has a weight of 1/8: the mean follows a change within some twenty runs.
+/// Each new sample has a weight of 1/8, so the moving average adapts within about twenty runs.
 const WEIGHT_BITS: u32 = 3;
 const SCALE_BITS: u32 = 8;
 /// The cap on one run time: a hundred years, which still fits after scaling.

@@ -1,10 +1,12 @@
 //! Finds the tasks that need scarce workers: workers with GPUs, or with an unusually large amount
 //! of memory.
 //!
-//! Such tasks are served before all others. They can only use a part of the workers, and ordinary
-//! tasks would otherwise take the cores of exactly that part while its GPUs or memory stay idle.
-//! While such tasks wait, a wide task that fits no other worker competes with them in the usual
-//! order.
+//! These tasks are scheduled before all others. Otherwise ordinary tasks would take the cores of
+//! the few workers that can run them, and leave the GPUs or memory idle. While these tasks wait, a
+//! many-core task that fits only the same workers also counts as scarce, so that it can compete
+//! with them.
+//!
+//! A class is a queue of tasks with equal requirements. A shape is one worker's total resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,17 +14,17 @@ use muster_proto::{Resources, TaskKey};
 
 use super::Scheduler;
 
-/// How many of the workers can run a class. Classes are served in this order.
+/// Whether few or many workers can run a class. `Scarce` classes are scheduled first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Supply {
     Scarce,
     Ample,
 }
 
-/// The number of workers of each shape, at any depth.
+/// The number of workers with each shape, including workers below foremen.
 #[derive(Debug, Default)]
 pub(super) struct WorkerCensus {
-    /// The shapes leave out the disk, whose free space differs between equal workers.
+    /// Disk space is zeroed in the keys, because it varies between otherwise equal workers.
     workers: BTreeMap<Resources, u64>,
     /// The shapes of the scarce workers that waiting tasks need for their GPUs or memory.
     wanted: BTreeSet<Resources>,
@@ -30,12 +32,12 @@ pub(super) struct WorkerCensus {
 }
 
 impl WorkerCensus {
-    /// Counts the workers of an offer.
+    /// Adds workers, given as shapes with their counts.
     pub fn add(&mut self, shapes: &[(Resources, u32)]) {
         self.change(shapes, u64::saturating_add);
     }
 
-    /// Removes the workers of an earlier offer.
+    /// Removes workers that `add` has added.
     pub fn subtract(&mut self, shapes: &[(Resources, u32)]) {
         self.change(shapes, u64::saturating_sub);
     }
@@ -45,7 +47,7 @@ impl WorkerCensus {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Notes the requests of the waiting classes that are served as scarce.
+    /// Recomputes `wanted` from the requests of the waiting `Scarce` classes.
     pub fn set_waiting(&mut self, requests: impl Iterator<Item = Resources>) {
         let needs = requests.map(|request| Resources {
             cores_milli: 0,
@@ -60,8 +62,8 @@ impl WorkerCensus {
         self.wanted = wanted;
     }
 
-    /// Returns the supply for a request. Its cores count only while scarce workers are wanted,
-    /// because a task's width must not otherwise change its turn.
+    /// Classifies a request. Its core count matters only while other tasks wait for scarce workers,
+    /// because needing many cores should not by itself move a task ahead.
     pub fn supply_for(&self, request: &Resources) -> Supply {
         let request = Resources {
             disk_bytes: 0,
@@ -76,8 +78,9 @@ impl WorkerCensus {
         }
     }
 
-    /// GPUs are scarce if their workers hold at most four fifths of the cores, and an amount of
-    /// memory if its workers hold at most half. Beyond that, too little would be left for others.
+    /// Returns whether a request needs scarce GPUs or memory. GPUs are scarce if the workers that
+    /// have them hold at most 80 % of all cores. For an amount of memory, the threshold is 50 %.
+    /// Above that, too few cores would be left for other tasks.
     fn is_scarce(&self, request: &Resources) -> bool {
         let cores_with = |gpus: u32, memory_bytes: u64| -> u128 {
             let suitable = self

@@ -1,13 +1,15 @@
-//! The order of service (S3): which class of tasks gets the next slot.
+//! The scheduling order (guarantee S3), which decides which class gets the next slot. A class is a
+//! queue of tasks with equal requirements.
 //!
 //! 1. Projects share the workers by their weights.
 //! 2. Within a project, a higher priority goes first.
 //! 3. At equal priority, people get equal shares.
-//! 4. The tasks of one person go by task number.
+//! 4. Each person's tasks run in order of task number.
 //!
-//! Steps 2 and 4 are fixed, so classes are kept sorted by them. Steps 1 and 3 change with every
-//! placement (see `shares`). A pass therefore keeps the **heads**: the next class of each person,
-//! at the highest remaining priority of each project. It serves the head whose [`Turn`] is least.
+//! Rules 2 and 4 are static, so classes are kept sorted by them. Rules 1 and 3 depend on usage,
+//! which changes with every placement (see `shares`). A scheduling pass therefore tracks the
+//! **heads**: each person's next class at their project's highest remaining priority. It picks the
+//! head with the smallest [`Turn`].
 //!
 //! Classes that need scarce workers go through this order before all other classes (see
 //! `scarcity`).
@@ -22,19 +24,19 @@ use smallvec::SmallVec;
 use super::ladder::{Ladder, Step};
 use super::scarcity::Supply;
 
-/// The fixed part of a class's place in the order of service.
+/// The static part of a class's sort key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     pub supply: Supply,
-    /// The number of the project's share.
+    /// The project's index in `Shares`.
     pub master: u32,
     pub priority: Reverse<i32>,
-    /// The number of the submitter's share.
+    /// The submitter's index in `Shares`.
     pub person: u32,
-    /// The position of the first task.
+    /// The queue position of the class's first task.
     pub position: u64,
     pub class: u32,
-    /// The number of the class's step in the ladder of sizes.
+    /// The class's step: its group of similarly sized classes (see `ladder`).
     pub step: u32,
 }
 
@@ -65,12 +67,13 @@ impl Rank {
     }
 }
 
-/// The whole order of service, as a sort key. `U` measures what a project or a person has used.
-/// Placement and the demand for pools both sort by this type.
+/// The complete sort key, where `U` is a measure of usage. Used both to place tasks and to order
+/// the waiting tasks that are reported to worker pools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn<U> {
     pub project_usage: U,
-    /// Separates projects of equal usage, because their priorities cannot be compared.
+    /// Breaks ties between projects with equal usage, because priorities are not comparable across
+    /// projects.
     pub project: u64,
     pub priority: Reverse<i32>,
     pub person_usage: U,
@@ -86,7 +89,7 @@ pub(super) struct ServiceOrder {
     all: BTreeSet<Rank>,
     /// The ranks of the classes that are not parked.
     open: BTreeSet<Rank>,
-    /// The classes that no child could run. A pass does not look at them.
+    /// The classes that no worker can run. Passes skip them.
     parked: BTreeSet<u32>,
     /// An index of the open and parked classes by step, kept only while there are many classes.
     ladders: Option<Ladders>,
@@ -98,7 +101,7 @@ struct Ladders {
     parked: Ladder,
 }
 
-/// The classes that a pass goes through.
+/// The classes that a pass chooses from.
 #[derive(Clone, Copy)]
 pub(super) struct Contenders<'a>(pub &'a BTreeSet<Rank>);
 
@@ -108,7 +111,7 @@ impl ServiceOrder {
         &self.all
     }
 
-    /// Returns the ranks of the classes that a pass looks at.
+    /// Returns the ranks of the classes that are not parked.
     pub fn open(&self) -> &BTreeSet<Rank> {
         &self.open
     }
@@ -163,14 +166,14 @@ impl ServiceOrder {
             .map(|ladders| ladders.open.steps().chain(ladders.parked.steps()))
     }
 
-    /// Hides a class from passes.
+    /// Parks a class, so that passes skip it.
     pub fn park(&mut self, rank: Rank, size: Size) {
         self.replace(Some(rank), None, size);
         self.parked.insert(rank.class);
         self.replace(None, Some(rank), size);
     }
 
-    /// Shows a class to passes again.
+    /// Undoes `park`.
     pub fn unpark(&mut self, class: u32, rank: Option<Rank>, size: Size) {
         self.replace(rank, None, size);
         self.parked.remove(&class);
@@ -196,7 +199,7 @@ impl ServiceOrder {
 }
 
 impl Contenders<'_> {
-    /// Returns the heads at the start of a pass over the classes of one supply.
+    /// Returns the initial heads among the classes with this `supply`.
     pub fn heads(&self, supply: Supply) -> Heads {
         let mut heads = Heads::new();
         let mut next = self.0.first().copied();
@@ -209,8 +212,8 @@ impl Contenders<'_> {
         heads
     }
 
-    /// Replaces a head whose class has placed tasks by the next class of the same person. That may
-    /// be the same class again.
+    /// Updates a head after its class has placed tasks. The person's next class may be the same
+    /// class again.
     pub fn renew_head(&self, heads: &mut Heads, index: usize) {
         self.advance(heads, index, Included(heads[index]));
     }
@@ -238,7 +241,7 @@ impl Contenders<'_> {
         }
     }
 
-    /// Adds the first class of each person who has the project and priority of `first`.
+    /// Adds each person's first class that has the same project and priority as `first`.
     fn add_people(&self, first: Rank, heads: &mut Heads) {
         let next_person = |rank: &Rank| self.first_from(Excluded(rank.end_of_person()));
         let people = std::iter::successors(Some(first), next_person);

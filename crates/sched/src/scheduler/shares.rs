@@ -1,13 +1,16 @@
-//! Fair shares. The same accounting divides the workers between projects, by their weights, and
-//! each project's part between its people, equally. Here, a project or a person is a **holder**.
+//! Fair-share accounting. The same code divides the workers between projects by weight, and each
+//! project's part equally between its submitters. A **holder** is a project or a submitter, and
+//! owns classes (queues of tasks with equal requirements).
 //!
-//! A holder's usage is the run time of its tasks multiplied by their dominant share of all cores,
-//! GPUs, memory or disk. The next free slot goes to the holder with the lowest usage relative to
-//! its weight. Running tasks are charged in advance, at the longest usual run time. Otherwise a
-//! holder with long tasks would take every slot before it had any usage.
+//! A holder's usage is its tasks' run time multiplied by their dominant share: the largest fraction
+//! that they take of all cores, GPUs, memory or disk. The next free slot goes to the holder with
+//! the lowest usage relative to its weight. Running tasks are charged in advance, at the longest
+//! typical run time. Otherwise a holder with long tasks would take every slot before it had any
+//! usage.
 //!
-//! GPUs, memory and disk count only while another holder waits with tasks that need them. Memory
-//! and disk must also be at least as full as the cores, or they are not what that holder waits for.
+//! GPUs, memory and disk count only while they are **contested**, that is, while another holder's
+//! waiting tasks need them. Memory and disk must also be at least as heavily used as the cores,
+//! because otherwise they are not the bottleneck.
 //!
 //! At a foreman, a person's usage includes their tasks at other sites, which the parent reports.
 
@@ -34,7 +37,7 @@ pub(super) struct Shares<K> {
     groups: BTreeMap<u32, Vec<u32>>,
     /// The time up to which `received` is counted.
     counted: Time,
-    /// The longest usual run time of any holder's tasks, as of `counted`.
+    /// The longest typical run time among all holders, as of `counted`.
     longest: Span,
 }
 
@@ -80,7 +83,7 @@ impl Share {
         used
     }
 
-    /// Returns what the use of `part` for `span` adds to the account.
+    /// Returns the weighted usage from occupying the dominant share `part` for `span`.
     fn charge(&self, part: u64, span: Span) -> u128 {
         u128::from(part) * u128::from(span.0) * u128::from(DEFAULT_WEIGHT) / u128::from(self.weight)
     }
@@ -110,7 +113,7 @@ impl<K: Ord + Clone> Shares<K> {
         number
     }
 
-    /// Takes a class away from a holder.
+    /// Removes a class from a holder, and removes the holder with its last class.
     pub fn release(&mut self, key: &K) {
         let number = self.by_key[key];
         let share = self.get_mut(number);
@@ -140,7 +143,7 @@ impl<K: Ord + Clone> Shares<K> {
         shares.map(|share| share.used.cores_milli).sum()
     }
 
-    /// Sets the weight of a holder, in thousandths of the usual weight.
+    /// Sets a holder's weight, in thousandths of the default.
     pub fn set_weight(&mut self, key: K, weight: u32) {
         let weight = weight.max(1);
         if let Some(number) = self.by_key.get(&key) {
@@ -152,8 +155,8 @@ impl<K: Ord + Clone> Shares<K> {
         };
     }
 
-    /// Returns the cores that a holder would use with `added_milli` more, by weight. Between equals,
-    /// the second value prefers the holder whose last task ended earlier.
+    /// Returns a sort key: the holder's cores plus `added_milli`, divided by its weight. The second
+    /// value breaks ties in favour of the holder whose last task ended earlier.
     pub fn weighted_cores(&self, key: &K, added_milli: u64) -> (u64, Time) {
         let share = self.by_key.get(key).map(|number| self.get(*number));
         let (used, ended) = share.map_or((0, Time(0)), |share| {
@@ -165,8 +168,8 @@ impl<K: Ord + Clone> Shares<K> {
         (scaled / u64::from(self.weight(key)), ended)
     }
 
-    /// Finds the least served holder that has no ready task, but may submit a task in reply to a
-    /// result. Returns what it has received, and until when to wait for it.
+    /// Finds the least-served holder that has no ready task, but just finished one and may submit
+    /// another in response. Returns its usage, and until when to wait for it.
     pub fn replying(&self, total: &ResourceSum) -> Option<(u128, Time)> {
         let holders = self
             .by_key
@@ -180,7 +183,8 @@ impl<K: Ord + Clone> Shares<K> {
             .min()
     }
 
-    /// Begins a pass: counts what the holders have received since the last pass.
+    /// Charges each holder for the time since the last scheduling pass. Called at the start of a
+    /// pass.
     pub fn count_until(&mut self, now: Time, total: &ResourceSum) {
         let span = now.since(std::mem::replace(&mut self.counted, now));
         if !self.is_contended() {
@@ -206,7 +210,8 @@ impl<K: Ord + Clone> Shares<K> {
         self.groups = groups;
     }
 
-    /// Ends a pass: notes the parts that the holders use until the next pass.
+    /// Records each holder's current dominant share, which the next pass charges. Called at the end
+    /// of a pass.
     pub fn note_parts(&mut self, total: &ResourceSum) {
         if self.is_contended() {
             for share in self.holders.iter_mut().flatten() {
@@ -230,8 +235,9 @@ impl<K: Ord + Clone> Shares<K> {
         }
     }
 
-    /// Keeps a holder from saving up for a long time, and then taking everything. A holder that
-    /// returns starts level with the others, and no holder falls more than a few runs behind.
+    /// Caps the credit that a holder can build up, so that it cannot later monopolise the workers.
+    /// A returning holder starts level with the others, and no holder falls more than a few run
+    /// times behind.
     fn limit_credit(&mut self, now: Time, members: &[u32]) {
         let present = || {
             members
@@ -240,26 +246,27 @@ impl<K: Ord + Clone> Shares<K> {
                 .filter(|share| share.is_present)
         };
         let leader = present().max_by_key(|share| share.received);
-        let (most, one_run) = leader.map_or((0, 0), |share| {
+        let (max_usage, one_run) = leader.map_or((0, 0), |share| {
             (share.received, share.charge(WHOLE, self.longest))
         });
-        let least = present().map(|share| share.received).min().unwrap_or(0);
+        let min_usage = present().map(|share| share.received).min().unwrap_or(0);
         for number in members {
             let share = self.get_mut(*number);
-            let is_here = share.queues > 0 || share.used != ResourceSum::default();
-            let is_present = is_here || share.is_present && share.ended + ABSENCE > now;
+            let has_tasks = share.queues > 0 || share.used != ResourceSum::default();
+            let is_present = has_tasks || share.is_present && share.ended + ABSENCE > now;
             if is_present && !share.is_present {
-                share.received = share.received.max(least);
+                share.received = share.received.max(min_usage);
             }
             share.is_present = is_present;
-            // Waiting for GPUs that nobody else wants does not entitle a holder to more cores later.
-            let waits_for_itself = share.queued.gpus_milli > 0 && share.contested.gpus_milli == 0;
-            let runs = if share.queues > 0 && !waits_for_itself {
+            // Allow only minimal credit to a holder that waits for uncontested GPUs, because no
+            // other holder is causing that wait.
+            let waits_for_uncontested_gpus = share.queued.gpus_milli > 0 && share.contested.gpus_milli == 0;
+            let runs = if share.queues > 0 && !waits_for_uncontested_gpus {
                 CREDIT_RUNS_MAX
             } else {
                 1
             };
-            share.received = share.received.max(most.saturating_sub(runs * one_run));
+            share.received = share.received.max(max_usage.saturating_sub(runs * one_run));
         }
     }
 
@@ -269,13 +276,13 @@ impl<K: Ord + Clone> Shares<K> {
             return 0;
         }
         let share = self.get(number);
-        let own = share.run_times.recent().unwrap_or(self.longest);
+        let run_time = share.run_times.recent().unwrap_or(self.longest);
         share.received
             + share.charge(share.part_of(share.used_everywhere(), total), self.longest)
-            + share.charge(share.part_of(share.waiting, total), own)
+            + share.charge(share.part_of(share.waiting, total), run_time)
     }
 
-    /// Returns how many tasks with this request a holder may start before it is the turn of `rival`.
+    /// Returns how many tasks with this request a holder may start before it is `rival`'s turn.
     pub fn tasks_before(
         &self,
         number: u32,
@@ -287,8 +294,8 @@ impl<K: Ord + Clone> Shares<K> {
             .expected(rival, total)
             .saturating_sub(self.expected(number, total));
         let share = self.get(number);
-        let each = share.charge(share.part_of(ResourceSum::of(request), total), self.longest);
-        u32::try_from(lead.div_ceil(each.max(1))).unwrap_or(u32::MAX)
+        let charge_per_task = share.charge(share.part_of(ResourceSum::of(request), total), self.longest);
+        u32::try_from(lead.div_ceil(charge_per_task.max(1))).unwrap_or(u32::MAX)
     }
 
     /// Returns each active holder's actual and fair share in percent, if there are several active
@@ -336,8 +343,8 @@ impl<K: Ord + Clone> Shares<K> {
 }
 
 impl Scheduler {
-    /// Returns what the people with tasks at a foreman use outside its site. The list is empty if no
-    /// people compete there.
+    /// Returns the resources that each submitter with tasks at `child` uses at other sites. Empty
+    /// unless several submitters compete at that foreman.
     pub fn usage_elsewhere(&self, master: MasterId, child: ChildId) -> Vec<(String, Resources)> {
         let people = &self.classes.people;
         let child = self
@@ -390,7 +397,7 @@ impl Scheduler {
         usage
     }
 
-    /// Replaces what the people of a project use outside this site.
+    /// Sets the resources that a project's submitters use at other sites.
     pub fn set_usage_elsewhere(&mut self, master: MasterId, usage: Vec<(String, Resources)>) {
         let people = &mut self.classes.people;
         if usage.is_empty() && people.elsewhere.is_empty() {
@@ -409,14 +416,13 @@ impl Scheduler {
     }
 }
 
-/// The default weight of a holder.
 const DEFAULT_WEIGHT: u32 = 1_000;
-/// All workers, in the unit of [`ResourceSum::dominant_share`].
+/// A dominant share of 100 %, in the unit of [`ResourceSum::dominant_share`].
 const WHOLE: u64 = 1 << 20;
-/// A holder with ready tasks can be owed all workers for this many of the longest runs. Q1 measures
-/// shares over the same time.
+/// The maximum credit of a holder with ready tasks: the use of all workers for this many times the
+/// longest run time. The fairness guarantee Q1 is measured over the same period.
 const CREDIT_RUNS_MAX: u128 = 10;
-/// The time that a master needs to reply to a result with another task.
+/// How long a master is given to answer a result with another task.
 pub(super) const REPLY: Span = Span::secs(1);
 /// The time without tasks after which a holder loses its accumulated credit.
 const ABSENCE: Span = Span::secs(60);

@@ -1,8 +1,13 @@
-//! Keeps tasks from a slow site when the other sites would finish them sooner (S4).
+//! Keeps tasks off a slow site when the other sites would finish them sooner, so that adding a site
+//! does not slow the work down (guarantee S4).
 //!
-//! A slow site helps with a long queue. Near the end of a run, however, its tasks would finish after
-//! all others. So a site that is measured to be slow gets a task only if the result is expected
-//! before the other sites have worked through the queued tasks of its category.
+//! A slow site helps with a long queue. Near the end of a batch, however, its tasks would finish
+//! after all others. A site that is measured to be slow therefore gets a task only if the result is
+//! expected before the other sites have worked through the queued tasks of its category. Otherwise
+//! its children (workers or foremen) are **held**: their slots stay unused until the next review.
+//!
+//! A class is a queue of tasks with equal requirements. Turnaround is the time from a task's lease
+//! to its delivered result.
 
 use std::collections::BTreeMap;
 
@@ -22,16 +27,16 @@ pub(super) struct SlowSites {
     /// The value of `held` before the last review.
     held_before: BTreeMap<ChildId, Time>,
     review_at: Option<Time>,
-    /// Whether the queue holds only a foreman's leases, and not all waiting tasks.
+    /// Whether this is a foreman's scheduler, which sees only the tasks that were leased to it.
     has_partial_queue: bool,
     /// The last result of `other_sites` in this pass, with its class and site.
     cached: Option<((u32, u32), Option<OtherSites>)>,
 }
 
-/// What the other sites can do for a class.
+/// An estimate of how quickly the other sites would finish a class.
 #[derive(Clone, Copy, Debug)]
 struct OtherSites {
-    /// The shortest usual turnaround among the other sites.
+    /// The shortest typical turnaround among the other sites.
     fastest: Span,
     /// The time until the other sites have delivered the last queued task.
     finish_in: Span,
@@ -49,7 +54,7 @@ struct Slots {
 }
 
 impl SlowSites {
-    /// Makes the next pass look at the held children again.
+    /// Makes the next pass review the held children.
     pub fn review_now(&mut self, now: Time) {
         self.review_at = self.review_at.map(|_| now);
     }
@@ -67,15 +72,15 @@ impl SlowSites {
 }
 
 impl Scheduler {
-    /// Makes this the scheduler of a foreman, which never leaves a worker idle for being slow. Its
-    /// queue is always short, so every moment would look like the end of a run.
+    /// Configures the scheduler for a foreman, which never leaves a worker idle for being slow. A
+    /// foreman's queue is always short, so every moment would look like the end of a batch.
     #[must_use]
     pub fn with_partial_queue(mut self) -> Scheduler {
         self.slow_sites.has_partial_queue = true;
         self
     }
 
-    /// Lets the classes look at the held children again, if a review is due.
+    /// Releases the held children for reconsideration, if a review is due.
     pub(super) fn review_slow_sites(&mut self) {
         let slow = &mut self.slow_sites;
         slow.cached = None;
@@ -91,7 +96,7 @@ impl Scheduler {
         }
     }
 
-    /// Whether a child must leave the next task of a class to other sites.
+    /// Returns whether `child` should be held, leaving the class's next task to other sites.
     pub(super) fn is_too_slow(&mut self, class: u32, child: u32) -> bool {
         if self.estimates.site_count < 2
             || self.slow_sites.has_partial_queue
@@ -110,13 +115,14 @@ impl Scheduler {
         {
             return false;
         }
-        // A started task cannot move, so a site must deliver one large result before it makes more.
-        let is_unproven = task.output_bytes >= PROVEN_BYTES_MIN
+        // Hold a site until its first large upload has measured its link, because a task cannot be
+        // moved once it has started.
+        let is_link_unmeasured = task.output_bytes >= PROVEN_BYTES_MIN
             && measured.upload.pending_bytes > 0
             && !measured.upload.is_measured_for(task.output_bytes);
-        let own = self.turnaround_with_inputs(class, site);
-        let is_slower_than = |other: Span| own.usual > other + Span(other.0 / 2) + MARGIN;
-        if !is_unproven && !is_slower_than(task.run_time) || self.ignores_speed(class, child) {
+        let turnaround = self.turnaround_with_inputs(class, site);
+        let is_slower_than = |other: Span| turnaround.usual > other + Span(other.0 / 2) + MARGIN;
+        if !is_link_unmeasured && !is_slower_than(task.run_time) || self.ignores_speed(class, child) {
             return false;
         }
         let Some(others) = self.other_sites(class, site) else {
@@ -129,24 +135,27 @@ impl Scheduler {
             .or(slow.held_before.get(&id))
             .copied()
             .unwrap_or(self.now);
-        // The estimate for the other sites grows while they make no progress, so no task waits for ever.
+        // Add the time that the other sites have made no progress to their estimate, so that no
+        // task waits for ever.
         let stalled = self.now.since(since.max(others.active_at)) - others.fastest;
-        // A late result at a slow site costs much more than an idle slot there, so allow for errors.
-        let latest = own.long.max(own.usual + Span(own.usual.0 / 4));
+        // Use a pessimistic estimate for this site, because a late result costs much more than an
+        // idle slot.
+        let worst_case = turnaround.long.max(turnaround.usual + Span(turnaround.usual.0 / 4));
         let is_held =
-            is_unproven || is_slower_than(others.fastest) && latest > others.finish_in + stalled;
+            is_link_unmeasured || is_slower_than(others.fastest) && worst_case > others.finish_in + stalled;
         if is_held {
             slow.held.insert(id, since);
             let review_at = self.now + Span(task.run_time.0 / 8).clamp(MARGIN, REVIEW_INTERVAL_MAX);
             slow.review_at = Some(slow.review_at.unwrap_or(review_at).min(review_at));
             self.estimates
                 .cpus_of(site)
-                .hold(self.now, review_at, own.usual, self.counts.ready);
+                .hold(self.now, review_at, turnaround.usual, self.counts.ready);
         }
         is_held
     }
 
-    /// Whether the user has chosen the child, or the next task has already failed at other children.
+    /// Returns whether to use the child regardless of its speed, because the user chose it or the
+    /// next task has already failed elsewhere.
     fn ignores_speed(&self, class: u32, child: u32) -> bool {
         let class = self.classes.get(class);
         let policy = &class.spec.policy;
@@ -216,7 +225,8 @@ impl Scheduler {
             let waiting = child.report.as_ref().map_or(0, |site| site.waiting_count());
             slots.total += u64::from(child.class_slots(class, request));
             slots.waiting += u64::from(waiting);
-            // A report lags behind the results, so it counts only where tasks have had to wait.
+            // Count free slots from our own leases, because a site's report lags behind. Use the
+            // report only to rule out sites where tasks are waiting.
             if waiting == 0 && !self.slow_sites.is_held(child.id) {
                 slots.free += u64::from(self.children.get_mut(number).free_slots(class, request));
             }

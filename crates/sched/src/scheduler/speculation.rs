@@ -1,8 +1,8 @@
-//! Speculative execution: starts a copy of a slow task on another child, and accepts the first
-//! result.
+//! Speculative execution: starts a copy of a slow task on another child (worker or foreman), and
+//! accepts the first result.
 //!
-//! A speculative copy is a separate lease, under the key of its task with [`SECOND`] added. Callers
-//! use the key of the task alone.
+//! Internally, a speculative copy is a separate lease whose key is the task's key with the
+//! [`SECOND`] bit set. Callers always use the original key.
 
 use muster_proto::{TaskId, TaskKey};
 
@@ -24,24 +24,25 @@ impl Scheduler {
         Some(self.lease_copy(key, class, number))
     }
 
-    /// Leases a copy of a task to a child. The task is running, or its result is being uploaded.
+    /// Leases a copy of a task to a child. The original is either running or uploading its result.
     pub(super) fn lease_copy(&mut self, key: TaskKey, class: u32, number: u32) -> Placement {
         if let Some(task) = self.tasks.find(key) {
-            // A third copy would hardly be faster.
+            // Stop watching the original for slowness, because a third copy would hardly be faster.
             self.unwatch(task);
         }
         let state = SchedulingState::Leased {
             child: number,
             since: self.now,
         };
-        let second = self.tasks.insert(second_key(key), class, state);
-        self.begin_lease(second, number);
+        let copy = self.tasks.insert(second_key(key), class, state);
+        self.begin_lease(copy, number);
         self.run_twice.insert(key);
         let child = self.children.get(number).id;
         Placement { key, child }
     }
 
-    /// Starts the speculative copy that the master has permitted, if the task still runs only once.
+    /// Starts a speculative copy after the master has permitted it, if the task is still running
+    /// and has no copy.
     pub fn speculate(&mut self, key: TaskKey) -> Option<Placement> {
         let task = self
             .tasks
@@ -55,16 +56,16 @@ impl Scheduler {
 
     /// Notes that the speculative copy of a task has started.
     pub fn mark_second_started(&mut self, now: muster_proto::Time, key: TaskKey) {
-        if let Some(second) = self.tasks.find(second_key(key)) {
-            self.count_start(now, second);
+        if let Some(copy) = self.tasks.find(second_key(key)) {
+            self.count_start(now, copy);
         }
     }
 
-    /// The child with the speculative copy of a task.
+    /// Returns the child that holds a task's speculative copy.
     pub fn speculative_child_of(&self, key: TaskKey) -> Option<ChildId> {
         // Fast path: usually no task has a speculative copy.
-        let runs_twice = !self.run_twice.is_empty() && self.run_twice.contains(&key);
-        runs_twice.then(|| self.child_of(second_key(key))).flatten()
+        let has_copy = !self.run_twice.is_empty() && self.run_twice.contains(&key);
+        has_copy.then(|| self.child_of(second_key(key))).flatten()
     }
 
     /// Removes the speculative copy of a task. Returns the child that had it.
@@ -81,8 +82,8 @@ impl Scheduler {
         let child = self.speculative_child_of(key)?;
         self.run_twice.remove(&key);
         self.remove(key);
-        if let Some(second) = self.tasks.find(second_key(key)) {
-            self.tasks.rename(second, key);
+        if let Some(copy) = self.tasks.find(second_key(key)) {
+            self.tasks.rename(copy, key);
         }
         Some(child)
     }
@@ -97,7 +98,7 @@ impl Scheduler {
         }
     }
 
-    /// Whether a lease is that of a speculative run.
+    /// Returns whether a lease is a speculative copy.
     pub(super) fn is_speculative_run(&self, task: u32) -> bool {
         self.tasks.get(task).key.task.0 >= SECOND
     }

@@ -1,5 +1,7 @@
-//! Fast abort: finds attempts that run much longer than others of their category, so that they are
-//! tried elsewhere.
+//! Finds stragglers: attempts that run much longer than others in their category. A straggler is
+//! either aborted and retried on another child (`--fast-abort`), or gets a speculative copy there.
+//!
+//! A child is a worker or foreman. A class is a queue of tasks with equal requirements.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -12,7 +14,7 @@ use super::placement::SlotKind;
 use super::task_table::SchedulingState;
 use super::{ChildKind, Placement, Scheduler};
 
-/// Attempts that take too long.
+/// The stragglers that were found, grouped by what the caller must do.
 #[derive(Debug, Default)]
 pub struct Stragglers {
     /// The attempts that the caller must abort, each with its child.
@@ -25,13 +27,13 @@ pub struct Stragglers {
 }
 
 impl Scheduler {
-    /// Returns the attempts that have run longer than fast abort allows, each once.
+    /// Returns the attempts that have newly exceeded their straggler limit.
     ///
-    /// The limit is the mean run time of the category, times the policy's percentage. The limit
-    /// doubles each time the task is aborted, and whenever no other child has a free slot for the
-    /// task. A task that was aborted on two children is considered long, and is not aborted again.
-    /// The limit applies once the category has ten finished runs. An attempt that a foreman holds
-    /// has a longer limit, because the site acts first if it has a free slot.
+    /// The limit is the category's mean run time multiplied by the policy's percentage, and applies
+    /// once the category has ten finished runs. It doubles each time the task is aborted, and
+    /// whenever no other child has a free slot for the task. A task that was aborted on two
+    /// children is considered inherently long, and is not aborted again. An attempt at a foreman
+    /// has a longer limit, so that the foreman can act first.
     pub fn take_stragglers(&mut self, now: Time) -> Stragglers {
         let mut stragglers = Stragglers::default();
         for class in self.watched_classes.clone() {
@@ -72,24 +74,24 @@ impl Scheduler {
                 continue;
             }
             match self.begin_speculative_run(straggler.task) {
-                Some(second) => stragglers.speculative_runs.push(second),
+                Some(copy) => stragglers.speculative_runs.push(copy),
                 None => self.extend_limit(class, &straggler),
             }
         }
     }
 
-    /// Returns the number of other children with a free slot for a running task, up to `most`.
-    pub(super) fn count_other_free_children(&mut self, task: u32, most: usize) -> usize {
-        let known = self.tasks.get(task);
-        let class = known.class;
-        let holder = known.state.child();
+    /// Returns the number of other children with a free slot for a running task, up to `limit`.
+    pub(super) fn count_other_free_children(&mut self, task: u32, limit: usize) -> usize {
+        let entry = self.tasks.get(task);
+        let class = entry.class;
+        let holder = entry.state.child();
         let holder = holder.map(|child| self.children.get(child).offering_since);
         self.update_candidates(class);
-        let wanted = most + self.foremen as usize;
+        let wanted = limit + self.foremen as usize;
         self.collect_candidates(class, SlotKind::Running, holder, wanted);
         let mut free = std::mem::take(&mut self.candidates);
         free.retain(|child| !self.is_full_site(class, child.number));
-        free.truncate(most);
+        free.truncate(limit);
         self.candidates = free;
         self.candidates.len()
     }
@@ -111,9 +113,9 @@ impl Scheduler {
         };
         let key = self.tasks.get(task).key;
         let category = self.classes.get(self.tasks.get(task).class).category;
-        let reached = now.since(since);
+        let run_time = now.since(since);
         let category = self.categories.get_mut(category);
-        category.run_times.add_unfinished(reached);
+        category.run_times.add_unfinished(run_time);
         self.unwatch(task);
         self.tasks.get_mut(task).state = SchedulingState::Straggling { child };
         self.count_abort(key, child);
@@ -148,18 +150,18 @@ impl Scheduler {
     }
 
     fn straggler_deadline(&self) -> Option<Deadline> {
-        let dues = self
+        let next_stragglers = self
             .watched_classes
             .iter()
             .filter_map(|class| self.first_straggler(*class));
-        let at = dues.map(|straggler| straggler.due).min()?;
+        let at = next_stragglers.map(|straggler| straggler.due).min()?;
         Some(Deadline {
             at,
             why: "a running attempt may have become a straggler",
         })
     }
 
-    /// Notes that a leased task runs, and watches it if its class acts on stragglers.
+    /// Marks a leased task as running, and starts watching it if its class has a straggler limit.
     pub(super) fn watch(&mut self, task: u32, child: u32, now: Time) {
         let is_at_site = self.children.get(child).kind == ChildKind::Foreman;
         let since = if is_at_site { now + SITE_MARGIN } else { now };
@@ -198,12 +200,12 @@ impl Scheduler {
         }
     }
 
-    /// The running attempt of a class that becomes a straggler first.
+    /// Returns the running attempt in a class that will exceed its limit first.
     fn first_straggler(&self, class: u32) -> Option<Straggler> {
         let class = self.classes.get(class);
         let category = self.categories.get(class.category);
         let mean = category.run_times.mean(SAMPLES_MIN)?;
-        let firsts = class.watched.iter().filter_map(|(doublings, attempts)| {
+        let oldest_attempts = class.watched.iter().filter_map(|(doublings, attempts)| {
             let first = attempts.first()?;
             Some(Straggler {
                 due: first.since + allowed_run_time(class, mean, *doublings) + Span(1),
@@ -211,7 +213,7 @@ impl Scheduler {
                 doublings: *doublings,
             })
         });
-        firsts.min_by_key(|first| first.due)
+        oldest_attempts.min_by_key(|first| first.due)
     }
 
     fn count_abort(&mut self, key: TaskKey, child: u32) {
@@ -226,7 +228,7 @@ impl Scheduler {
     }
 }
 
-/// A running attempt that becomes a straggler.
+/// A running attempt, and when it will exceed its limit.
 struct Straggler {
     due: Time,
     task: u32,
@@ -237,23 +239,24 @@ struct Straggler {
 /// Returns how long an attempt may run after its limit was doubled `doublings` times.
 fn allowed_run_time(class: &Class, mean: Span, doublings: u32) -> Span {
     let percent = class.spec.policy.fast_abort_percent.unwrap_or(u32::MAX);
-    let usual = u128::from(mean.0) * u128::from(percent) / 100;
-    Span(u64::try_from(usual << doublings.min(DOUBLINGS_MAX)).unwrap_or(u64::MAX))
+    let base_limit = u128::from(mean.0) * u128::from(percent) / 100;
+    Span(u64::try_from(base_limit << doublings.min(DOUBLINGS_MAX)).unwrap_or(u64::MAX))
 }
 
 /// The history of a task's fast aborts.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Aborts {
     count: u32,
-    /// The child at which the first attempt was aborted, by its position in the order of joining.
+    /// The `joined` value of the child on which the first attempt was aborted.
     first: Option<NonZeroU32>,
-    /// Whether attempts at several children were aborted, so that no child is to blame.
+    /// Whether the task was aborted on more than one child, which means that the task itself is
+    /// slow.
     is_long: bool,
 }
 
 /// The allowance for the delay before a parent learns that a task has ended at a site.
 const SITE_MARGIN: Span = Span::secs(5);
-/// Doublings after which the limit is longer than any task.
+/// The cap on doublings. By then the limit is longer than any task.
 const DOUBLINGS_MAX: u32 = 40;
 
 /// The number of runs that a category needs before its mean is used.

@@ -1,8 +1,9 @@
-//! Chooses among waiting tasks for a free child, preferring a well-suited task to the head of the
-//! queue.
+//! Lets a child (worker or foreman) take a waiting task that suits it better than the task at the
+//! head of the queue.
 //!
-//! The first task's placement algorithm sets the criterion: cached files, preferred hosts, or a
-//! category that runs fast on the child. A task can be skipped only a limited number of times.
+//! The head task's placement algorithm sets the criterion: cached files, preferred hosts, or a
+//! category that runs fast on the child. The head can be skipped only a limited number of times.
+//! Each queue holds one class of tasks with equal requirements.
 
 use muster_proto::task::Algorithm;
 
@@ -13,27 +14,28 @@ use super::task_table::SchedulingState;
 use super::{ChildKind, Scheduler, TaskInputs};
 
 impl Scheduler {
-    /// Adds the `CachedFiles` tasks that were queued since the last turn to their file groups.
+    /// Adds newly queued `CachedFiles` tasks to their file groups.
     pub(super) fn group_new_tasks(&mut self, task_inputs: &dyn TaskInputs) {
         let mut inputs = Vec::new();
         for task in self.file_groups.take_new() {
-            let known = self.tasks.get(task);
-            let SchedulingState::Ready { position, .. } = known.state else {
+            let entry = self.tasks.get(task);
+            let SchedulingState::Ready { position, .. } = entry.state else {
                 continue;
             };
-            let class = self.classes.get(known.class);
+            let class = self.classes.get(entry.class);
             if class.spec.policy.algorithm != Algorithm::CachedFiles {
                 continue;
             }
             inputs.clear();
-            task_inputs.for_each_input(known.key, &mut |file| inputs.push(file));
+            task_inputs.for_each_input(entry.key, &mut |file| inputs.push(file));
             let priority = std::cmp::Reverse(class.spec.policy.priority);
             self.file_groups
                 .add(task, position, class.person, priority, &inputs);
         }
     }
 
-    /// Returns a waiting task that suits `child` better than `first` of class `number`, which the child would get otherwise.
+    /// Returns a waiting task that suits `child` better than `first`, the next task in class
+    /// `number`.
     pub(super) fn better_suited(
         &mut self,
         number: u32,
@@ -41,9 +43,9 @@ impl Scheduler {
         child: u32,
         kind: SlotKind,
     ) -> Option<u32> {
-        let most = PASSED_OVER_MAX.max(2 * self.children.placeable());
-        let is_continued = self.affinities.contains_key(&self.tasks.get(first).key);
-        if is_continued || u64::from(self.classes.get(number).passed_over) >= most {
+        let skips_max = PASSED_OVER_MAX.max(2 * self.children.placeable());
+        let has_affinity = self.affinities.contains_key(&self.tasks.get(first).key);
+        if has_affinity || u64::from(self.classes.get(number).passed_over) >= skips_max {
             return None;
         }
         let better = match self.classes.get(number).spec.policy.algorithm {
@@ -67,29 +69,30 @@ impl Scheduler {
     /// Returns a task whose largest input the child has. Falls back to a task from the group with
     /// the highest ratio of waiting to leased tasks.
     fn task_with_files(&mut self, first: u32, child: u32) -> Option<u32> {
-        let own = self.file_groups.key_of(first)?;
+        let first_group = self.file_groups.key_of(first)?;
         let groups = &self.file_groups;
-        let group = |file: u64| groups.get(&GroupKey { file, ..own });
-        let waits = |file: u64| group(file).is_some_and(|group| group.first().is_some());
+        let group = |file: u64| groups.get(&GroupKey { file, ..first_group });
+        let has_waiting_task = |file: u64| group(file).is_some_and(|group| group.first().is_some());
         let child = self.children.get_mut(child);
         let file = match child.kind {
             ChildKind::Worker => {
-                let mut here = child.files.latest(FILES_COMPARED_MAX);
-                if here.any(|file| file == own.file) {
+                let mut child_files = child.files.latest(FILES_COMPARED_MAX);
+                if child_files.any(|file| file == first_group.file) {
                     return None;
                 }
-                let here = child.files.latest(FILES_COMPARED_MAX);
-                let here = here.filter(|file| waits(*file));
-                here.max_by_key(|file| group(*file).map(|group| group.bytes))
+                let child_files = child.files.latest(FILES_COMPARED_MAX);
+                let child_files = child_files.filter(|file| has_waiting_task(*file));
+                child_files.max_by_key(|file| group(*file).map(|group| group.bytes))
             }
-            // The foreman's newly free worker has the file of the task that just ended.
+            // Prefer the file of a task that just ended at the site, because the worker that became
+            // free has it.
             ChildKind::Foreman => {
                 let mut ended = std::iter::from_fn(|| child.files_of_ended.pop_front());
-                ended.find(|file| waits(*file))
+                ended.find(|file| has_waiting_task(*file))
             }
         };
         let found = file.and_then(group);
-        found.or_else(|| groups.least_served(own))?.first()
+        found.or_else(|| groups.least_served(first_group))?.first()
     }
 
     /// Returns the first task of the class with the smallest `measure`, if that class beats class
@@ -101,23 +104,23 @@ impl Scheduler {
     ) -> Option<u32> {
         let rank = self.rank(number)?;
         let algorithm = self.classes.get(number).spec.policy.algorithm;
-        let beside = self.order.followers(rank).take(CLASSES_COMPARED_MAX);
-        let beside = beside.map(|rank| rank.class);
-        let beside =
-            beside.filter(|class| self.classes.get(*class).spec.policy.algorithm == algorithm);
-        let measured = beside.map(|class| (measure(self, class), class));
-        let (least, class) = measured.min_by_key(|(measure, _)| *measure)?;
-        (least < measure(self, number)).then(|| self.classes.get(class).queue.first)
+        let rivals = self.order.followers(rank).take(CLASSES_COMPARED_MAX);
+        let rivals = rivals.map(|rank| rank.class);
+        let rivals =
+            rivals.filter(|class| self.classes.get(*class).spec.policy.algorithm == algorithm);
+        let measured = rivals.map(|class| (measure(self, class), class));
+        let (best_score, class) = measured.min_by_key(|(measure, _)| *measure)?;
+        (best_score < measure(self, number)).then(|| self.classes.get(class).queue.first)
     }
 
-    /// Returns the run time of a class on a child relative to its overall run time, in thousandths.
+    /// Returns a class's run time on `child` relative to its overall run time, in thousandths.
     /// Returns 1000 if either is unknown.
     fn relative_run_time(&self, class: u32, child: u32) -> u64 {
         match self
             .run_time_at(class, child)
             .zip(self.usual_run_time(class))
         {
-            Some((here, everywhere)) => here.0.saturating_mul(1_000) / everywhere.0,
+            Some((child_files, everywhere)) => child_files.0.saturating_mul(1_000) / everywhere.0,
             None => 1_000,
         }
     }
@@ -128,12 +131,12 @@ impl Scheduler {
         let SchedulingState::Ready { avoid, .. } = self.tasks.get(task).state else {
             return false;
         };
-        let known = self.children.get(child);
+        let entry = self.children.get(child);
         let child = ChildRef {
-            joined: known.joined,
+            joined: entry.joined,
             number: child,
         };
-        avoid != Some(known.offering_since)
+        avoid != Some(entry.offering_since)
             && self.could_run_task(task, child.number)
             && self.limit_of(class).is_none()
             && self.has_slot(class, child, kind)

@@ -1,8 +1,9 @@
-//! The queue of a class: a linked list that is sorted by the position of its tasks.
+//! A queue of ready tasks: a linked list that is sorted by each task's position (its sort key).
 //!
-//! Most tasks are appended. A retried task, or a step whose predecessors have just ended, belongs
-//! somewhere in the middle. To find that place without an index entry for each of a million tasks,
-//! the queue indexes a random sample of its tasks, like the upper level of a skip list.
+//! Most tasks are appended. A retried task, or a task whose predecessors have just finished,
+//! belongs somewhere in the middle. To find the insertion point without an index entry for each of
+//! a million tasks, the queue indexes a pseudo-random sample of its tasks, like the upper level of
+//! a skip list.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -11,11 +12,11 @@ use muster_proto::rng::mix;
 
 use super::task_table::{NO_TASK, TaskList, TaskTable};
 
-/// Ready tasks in the order in which they are served.
+/// Ready tasks in scheduling order.
 #[derive(Debug)]
 pub(super) struct TaskQueue {
     list: TaskList,
-    /// The position and number of about one task in [`SAMPLED_ONE_IN`].
+    /// The position and task table index of about one task in [`SAMPLED_ONE_IN`].
     sample: BTreeSet<(u64, u32)>,
 }
 
@@ -25,7 +26,8 @@ impl TaskQueue {
         sample: BTreeSet::new(),
     };
 
-    /// Adds a ready task that is on no list. Costs O(1) at the end, and O(log n) elsewhere.
+    /// Inserts a ready task, which must not be in any list. Costs O(1) at the end, and O(log n)
+    /// elsewhere.
     pub fn insert(&mut self, tasks: &mut TaskTable, task: u32) {
         let position = tasks.position(task);
         let is_later = |other: u32| other != NO_TASK && tasks.position(other) > position;
@@ -43,7 +45,7 @@ impl TaskQueue {
         }
     }
 
-    /// Removes a task of this queue.
+    /// Removes a task, which must be in this queue.
     pub fn remove(&mut self, tasks: &mut TaskTable, task: u32) {
         if is_sampled(task) {
             self.sample.remove(&(tasks.position(task), task));
@@ -51,15 +53,15 @@ impl TaskQueue {
         tasks.unlink(&mut self.list, task);
     }
 
-    /// Counts the tasks before `position`, but stops at `most`.
-    pub fn count_before(&self, tasks: &TaskTable, position: u64, most: u32) -> u32 {
+    /// Counts the tasks before `position`, but stops at `limit`.
+    pub fn count_before(&self, tasks: &TaskTable, position: u64, limit: u32) -> u32 {
         let is_earlier = |task: &u32| tasks.position(*task) < position;
         if self.length == 0 || is_earlier(&self.last) {
-            return self.length.min(most);
+            return self.length.min(limit);
         }
         tasks
             .iter(self)
-            .take(most as usize)
+            .take(limit as usize)
             .take_while(is_earlier)
             .count() as u32
     }

@@ -1,9 +1,10 @@
-//! The tasks that the scheduler knows, each on exactly one list: its class's queue or its child's
-//! leases.
+//! Storage for the scheduler's tasks. Each task is on exactly one list: the queue of its class
+//! (tasks with equal requirements), or the leases of its child (worker or foreman).
 //!
-//! A million tasks are ordinary, so they are stored densely: 48 bytes each in one vector. The lists
-//! are linked through the tasks, so that any task can be unlinked in O(1). A hash table of task
-//! numbers (four bytes each, at most three quarters full) finds a task by its key.
+//! A million tasks are common, so they are stored densely in one vector, at 48 bytes each. A task's
+//! number is its index in that vector. The lists are intrusive, so that any task can be unlinked in
+//! O(1). A hash table of task numbers (four bytes each, at most three quarters full) finds a task
+//! by its key.
 
 use std::hash::{Hash, Hasher};
 use std::num::NonZeroU32;
@@ -30,17 +31,17 @@ pub(super) struct Task {
 pub(super) enum SchedulingState {
     /// The entry holds no task, and is on the free list.
     Free,
-    /// In the queue of its class, which is sorted by `position`. `avoid` is a child's place in the
-    /// order of joining.
+    /// Waiting in its class's queue, which is sorted by `position`. `avoid` is the `offering_since`
+    /// value of a child that the task should avoid.
     Ready {
         position: u64,
         avoid: Option<NonZeroU32>,
     },
-    /// Held by a child.
+    /// Leased to a child that has not reported its start.
     Leased { child: u32, since: Time },
-    /// Run by a child.
+    /// Running at a child.
     Running { child: u32, since: Time },
-    /// Run by a child, and reported as a straggler.
+    /// Running at a child, and being aborted for taking too long.
     Straggling { child: u32 },
 }
 
@@ -61,13 +62,13 @@ const _: () = assert!(
     "a million tasks take 48 MB, and 8 to 16 for the table"
 );
 
-/// Returns the position of a task by its number. The lower half of all positions is for the tasks
-/// that are moved to the front.
+/// Returns a task's default queue position: its id with the top bit set. Lower positions are left
+/// for tasks that are moved to the front.
 pub(super) fn usual_position(key: TaskKey) -> u64 {
     key.task.0 | 1 << 63
 }
 
-/// A doubly linked list of tasks; the links are in the tasks.
+/// An intrusive doubly linked list of tasks.
 #[derive(Debug)]
 pub(super) struct TaskList {
     pub first: u32,
@@ -112,19 +113,19 @@ impl TaskTable {
         &mut self.tasks[task as usize]
     }
 
-    /// The number of a task.
+    /// Looks up a task's number by its key.
     pub fn find(&self, key: TaskKey) -> Option<u32> {
-        let mut at = self.first_probe(key);
+        let mut bucket = self.first_probe(key);
         loop {
-            match self.table[at] {
+            match self.table[bucket] {
                 NO_TASK => return None,
                 task if self.tasks[task as usize].key == key => return Some(task),
-                _another => at = (at + 1) & (self.table.len() - 1),
+                _another => bucket = (bucket + 1) & (self.table.len() - 1),
             }
         }
     }
 
-    /// Adds a task whose key is not known; it is on no list.
+    /// Adds a task without linking it into a list, and returns its number. The key must be new.
     pub fn insert(&mut self, key: TaskKey, class: u32, state: SchedulingState) -> u32 {
         if (self.len + 1) * 4 > self.table.len() * 3 {
             self.rehash(self.table.len() * 2);
@@ -157,12 +158,12 @@ impl TaskTable {
         self.add_to_table(task);
     }
 
-    /// Removes a task that is on no list.
+    /// Removes a task, which must have been unlinked.
     pub fn remove(&mut self, task: u32) {
         self.remove_from_table(task);
-        let place = &mut self.tasks[task as usize];
-        place.state = SchedulingState::Free;
-        place.next = self.free;
+        let entry = &mut self.tasks[task as usize];
+        entry.state = SchedulingState::Free;
+        entry.next = self.free;
         self.free = task;
         self.len -= 1;
         if self.len == 0 && self.table.len() > TABLE_MIN {
@@ -190,8 +191,7 @@ impl TaskTable {
         list.length += 1;
     }
 
-    /// Returns the place of a task among the tasks of one person and priority: its task number,
-    /// unless the task was moved to the front.
+    /// Returns a task's queue position, or its default position if it is not queued.
     pub fn position(&self, task: u32) -> u64 {
         let task = self.get(task);
         if let SchedulingState::Ready { position, .. } = task.state {
@@ -227,8 +227,8 @@ impl TaskTable {
 
     /// The tasks of a list, in order.
     pub fn iter(&self, list: &TaskList) -> impl Iterator<Item = u32> {
-        let some = |task: u32| (task != NO_TASK).then_some(task);
-        std::iter::successors(some(list.first), move |task| some(self.get(*task).next))
+        let to_option = |task: u32| (task != NO_TASK).then_some(task);
+        std::iter::successors(to_option(list.first), move |task| to_option(self.get(*task).next))
     }
 
     pub fn len(&self) -> usize {
@@ -262,11 +262,11 @@ impl TaskTable {
     }
 
     fn add_to_table(&mut self, task: u32) {
-        let mut at = self.first_probe(self.get(task).key);
-        while self.table[at] != NO_TASK {
-            at = (at + 1) & (self.table.len() - 1);
+        let mut bucket = self.first_probe(self.get(task).key);
+        while self.table[bucket] != NO_TASK {
+            bucket = (bucket + 1) & (self.table.len() - 1);
         }
-        self.table[at] = task;
+        self.table[bucket] = task;
     }
 
     /// Takes `task` out of the hash table and closes the gap, so that no tombstones are needed.
@@ -276,15 +276,15 @@ impl TaskTable {
         while self.table[gap] != task {
             gap = (gap + 1) & mask;
         }
-        let mut at = (gap + 1) & mask;
-        while self.table[at] != NO_TASK {
-            let first_probe = self.first_probe(self.get(self.table[at]).key);
-            // An entry may move back to the gap if its search begins at the gap or before.
-            if at.wrapping_sub(first_probe) & mask >= at.wrapping_sub(gap) & mask {
-                self.table[gap] = self.table[at];
-                gap = at;
+        let mut bucket = (gap + 1) & mask;
+        while self.table[bucket] != NO_TASK {
+            let first_probe = self.first_probe(self.get(self.table[bucket]).key);
+            // Move an entry back into the gap if its probe sequence starts at or before the gap.
+            if bucket.wrapping_sub(first_probe) & mask >= bucket.wrapping_sub(gap) & mask {
+                self.table[gap] = self.table[bucket];
+                gap = bucket;
             }
-            at = (at + 1) & mask;
+            bucket = (bucket + 1) & mask;
         }
         self.table[gap] = NO_TASK;
     }

@@ -1,4 +1,5 @@
-//! Tasks whose files are too large for the disks of some children (W4).
+//! Retries a task elsewhere if its files do not fit on the disk of a child, that is, a worker or
+//! foreman (guarantee W4).
 //!
 //! The size of a task's files is not known until the task runs. If they do not fit, the task tries
 //! each of the other children once. The first child is not at fault, and continues to get other
@@ -11,7 +12,8 @@ use super::Scheduler;
 use super::eligibility::Ineligible;
 
 impl Scheduler {
-    /// Keeps a task from the child that holds it, until [`Scheduler::forget_too_large`].
+    /// Records that a task's files did not fit at its current child. The task avoids that child
+    /// until [`Scheduler::forget_too_large`].
     pub fn note_too_large(&mut self, key: TaskKey) {
         let holder = self.child_of(key);
         self.too_small.entry(key).or_default().extend(holder);
@@ -22,8 +24,8 @@ impl Scheduler {
         self.too_small.remove(&key);
     }
 
-    /// Whether any child may have enough disk space for a task, now or after its quarantine. True
-    /// for a task that is neither ready nor leased.
+    /// Returns whether an untried child could run the task, counting children that are temporarily
+    /// quarantined. Returns `true` for an unknown task.
     pub fn may_fit_another_disk(&self, key: TaskKey) -> bool {
         let Some(task) = self.tasks.find(key) else {
             return true;

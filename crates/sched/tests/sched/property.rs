@@ -1,5 +1,7 @@
-//! Random operations: nothing is lost, nothing is placed twice, and no worker is asked to run more
-//! than it holds.
+//! Applies random operations to the scheduler, and checks that no task is lost or placed twice, and
+//! that no worker is overcommitted.
+//!
+//! Every fourth child is a foreman, and the others are workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,8 +51,8 @@ fn equal_seeds_give_equal_placements() {
 #[derive(PartialEq)]
 enum Learning {
     Yes,
-    /// No task completes, nothing is adopted and no shape shrinks, so a worker has no reason to
-    /// hold more leases than it can run.
+    /// The scheduler learns no run times. No task completes or is adopted, and no worker shrinks,
+    /// so a worker has no reason to hold more leases than it can run.
     No,
 }
 
@@ -265,8 +267,8 @@ impl World {
         if self.learning == Learning::No {
             return;
         }
-        let known = self.ready.iter().next().map(|(key, class)| (*key, *class));
-        let (key, class) = known
+        let first_ready = self.ready.iter().next().map(|(key, class)| (*key, *class));
+        let (key, class) = first_ready
             .filter(|_| self.made.is_multiple_of(2))
             .unwrap_or((self.new_key(), 0));
         self.sched.adopt(key, self.classes[class].0, child);
@@ -275,25 +277,25 @@ impl World {
     }
 
     fn continue_with_speculative_run(&mut self, key: TaskKey) -> bool {
-        let second = self.sched.end_first_run(key);
-        if let (Some(second), Some((_, child))) = (second, self.leased.get_mut(&key)) {
-            *child = second;
+        let copy = self.sched.end_first_run(key);
+        if let (Some(copy), Some((_, child))) = (copy, self.leased.get_mut(&key)) {
+            *child = copy;
         }
-        second.is_some()
+        copy.is_some()
     }
 
     fn stragglers(&mut self) {
-        // As in a turn of a master, the other timers are handled first.
+        // Handle the other timers first, as a master's event loop does.
         self.sched.advance_drains(self.now);
         while self.place() == PlacementProgress::BudgetSpent {}
         let late = self.sched.take_stragglers(self.now);
         let found = late.aborted.len() + late.speculative_runs.len();
-        for second in late.speculative_runs {
-            let holder = self.leased[&second.key].1;
-            assert_ne!(holder, second.child, "a second run is elsewhere");
+        for copy in late.speculative_runs {
+            let holder = self.leased[&copy.key].1;
+            assert_ne!(holder, copy.child, "a second run is elsewhere");
             assert_eq!(
-                self.sched.speculative_child_of(second.key),
-                Some(second.child)
+                self.sched.speculative_child_of(copy.key),
+                Some(copy.child)
             );
         }
         for late in late.aborted {
@@ -372,7 +374,8 @@ impl World {
     fn nothing_overcommitted(&self) {
         for (child, shapes) in &self.shapes {
             if child.0 % 4 == 3 {
-                // A foreman also gets large tasks, for which it reserves workers.
+                // Skip foremen, which may be overcommitted with large tasks that they reserve
+                // workers for.
                 continue;
             }
             let held = self.leased.values().filter(|(_, holder)| holder == child);
@@ -397,14 +400,14 @@ impl World {
         let child = ChildId(99);
         self.sched
             .add_child(child, ChildKind::Worker, "site", "great");
-        let great = Resources {
+        let large_shape = Resources {
             cores_milli: 64_000,
             gpus: 0,
             memory_bytes: 1_000,
             disk_bytes: 0,
         };
-        self.sched.set_offer(child, &[(great, 1)]);
-        self.shapes.insert(child, vec![(great, 1)]);
+        self.sched.set_offer(child, &[(large_shape, 1)]);
+        self.shapes.insert(child, vec![(large_shape, 1)]);
         let mut ended = BTreeSet::new();
         while !self.ready.is_empty() || !self.leased.is_empty() {
             let before = self.leased.len();

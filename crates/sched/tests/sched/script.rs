@@ -1,5 +1,6 @@
-//! Runs every `tests/*.txt`: one command a line, `#` begins a comment, and what a command shows is
-//! written below it with `->`. Unexpected and missing output both fail the test.
+//! Runs the scheduler scripts in `tests/*.txt`. A script has one command per line, and `#` begins a
+//! comment. A command's expected output follows it, on lines that start with `->`. Unexpected and
+//! missing output both fail the test. The commands are:
 //!
 //! ```text
 //! child NAME [foreman] [host=H] [site=S] SHAPE ...   joins and offers; SHAPE is cores=4[,memory=8][,gpus=1][*16]
@@ -46,30 +47,30 @@ fn every_script_gives_the_expected_output() {
 fn run(path: &Path) {
     let text = fs::read_to_string(path).unwrap();
     let mut world = World::new();
-    let mut shown: Vec<String> = Vec::new();
-    let mut asked = (0, "");
+    let mut output: Vec<String> = Vec::new();
+    let mut last_command = (0, "");
     let end = (text.lines().count(), "end");
     for (number, line) in text.lines().enumerate().chain([end]) {
         let line = line.split('#').next().unwrap().trim();
         if line.is_empty() {
             continue;
         }
-        let place = format!(
+        let location = format!(
             "{}:{}: `{}`",
             path.file_name().unwrap().display(),
-            asked.0 + 1,
-            asked.1
+            last_command.0 + 1,
+            last_command.1
         );
         if let Some(expected) = line.strip_prefix("->") {
             let expected = expected.trim();
-            assert!(!shown.is_empty(), "{place} shows no `{expected}`");
-            assert_eq!(shown.remove(0), expected, "{place}");
+            assert!(!output.is_empty(), "{location} shows no `{expected}`");
+            assert_eq!(output.remove(0), expected, "{location}");
             continue;
         }
-        assert!(shown.is_empty(), "{place} also shows {shown:?}");
+        assert!(output.is_empty(), "{location} also shows {output:?}");
         if line != "end" {
-            asked = (number, line);
-            shown = world.command(line);
+            last_command = (number, line);
+            output = world.command(line);
             world.sched.check();
         }
     }
@@ -110,50 +111,50 @@ impl World {
 
     /// Runs one command, and returns its output lines.
     fn command(&mut self, line: &str) -> Vec<String> {
-        let mut words = line.split_whitespace();
-        let (verb, words) = (words.next().unwrap(), words.collect::<Vec<_>>());
+        let mut args = line.split_whitespace();
+        let (verb, args) = (args.next().unwrap(), args.collect::<Vec<_>>());
         match verb {
-            "child" => self.join(&words),
+            "child" => self.join(&args),
             "offer" => self
                 .sched
-                .set_offer(self.child(words[0]), &shapes(&words[1..])),
-            "pause" => self.sched.pause(self.child(words[0])),
-            "resume" => self.sched.resume(self.child(words[0])),
-            "task" => self.submit(words[0], &words[1..]),
-            "retry" => self.retry(&words),
+                .set_offer(self.child(args[0]), &shapes(&args[1..])),
+            "pause" => self.sched.pause(self.child(args[0])),
+            "resume" => self.sched.resume(self.child(args[0])),
+            "task" => self.submit(args[0], &args[1..]),
+            "retry" => self.retry(&args),
             "adopt" => {
-                let class = self.class_of(words[0]);
+                let class = self.class_of(args[0]);
                 self.sched
-                    .adopt(self.key(words[0]), class, self.child(words[1]));
+                    .adopt(self.key(args[0]), class, self.child(args[1]));
             }
-            "started" => self.each(&words, |world, key| {
+            "started" => self.each(&args, |world, key| {
                 world.sched.mark_started(world.now, key)
             }),
-            "lost" => self.each(&words, |world, key| world.sched.remove(key)),
+            "lost" => self.each(&args, |world, key| world.sched.remove(key)),
             "ran" => {
-                let wall = span(words[1]);
-                self.each(&words[..1], |world, key| world.sched.complete(key, wall));
+                let wall = span(args[1]);
+                self.each(&args[..1], |world, key| world.sched.complete(key, wall));
             }
             "after" => {
-                self.now = self.now + span(words[0]);
+                self.now = self.now + span(args[0]);
                 self.sched.advance_drains(self.now);
             }
             "weight" => {
-                let [owner, weight] = [words[0], words[1]].map(|word| word.parse().unwrap());
+                let [owner, weight] = [args[0], args[1]].map(|arg| arg.parse().unwrap());
                 self.sched
                     .set_weight(MasterId(owner), 1_000 * weight as u32);
             }
-            _ => return self.question(verb, &words),
+            _ => return self.question(verb, &args),
         }
         Vec::new()
     }
 
     /// Runs a command that may produce output.
-    fn question(&mut self, verb: &str, words: &[&str]) -> Vec<String> {
+    fn question(&mut self, verb: &str, args: &[&str]) -> Vec<String> {
         let mut out = Vec::new();
         match verb {
             "place" => {
-                let budget = words.first().map_or(100_000, |word| word.parse().unwrap());
+                let budget = args.first().map_or(100_000, |arg| arg.parse().unwrap());
                 let placed = self.sched.place(budget, &self.inputs, &mut out);
                 let more = (placed == PlacementProgress::BudgetSpent).then(|| "more".to_owned());
                 let lines = out
@@ -170,9 +171,9 @@ impl World {
                 let aborted = aborted.map(|late| self.arrow(late.key, late.child));
                 aborted.chain(speculative_runs).collect()
             }
-            "done" | "failed" | "fault" => self.end_attempt(verb, words[0]),
+            "done" | "failed" | "fault" => self.end_attempt(verb, args[0]),
             "second" => {
-                self.end_run(words[0], words[1]);
+                self.end_run(args[0], args[1]);
                 Vec::new()
             }
             "release" => {
@@ -185,11 +186,11 @@ impl World {
                 stranded.iter().map(|(key, _)| self.name(*key)).collect()
             }
             "leave" => {
-                let held = self.sched.remove_child(self.child(words[0]));
+                let held = self.sched.remove_child(self.child(args[0]));
                 held.iter().map(|key| self.name(*key)).collect()
             }
             "forget" => {
-                let child = self.sched.forget(self.key(words[0]));
+                let child = self.sched.forget(self.key(args[0]));
                 child
                     .map(|child| self.child_name(child))
                     .into_iter()
@@ -206,22 +207,22 @@ impl World {
                 vec![format!("ready {} leased {}", counts.ready, counts.leased)]
             }
             "leases" => {
-                let keys: Vec<_> = self.sched.leases_of(self.child(words[0])).collect();
+                let keys: Vec<_> = self.sched.leases_of(self.child(args[0])).collect();
                 keys.iter().map(|key| self.name(*key)).collect()
             }
             "project" => {
-                self.sched.set_project_resources(counted(Some(words[0])));
+                self.sched.set_project_resources(counted(Some(args[0])));
                 Vec::new()
             }
-            "held" => vec![self.sched.lease_count(self.child(words[0])).to_string()],
-            "why" => vec![format!("{:?}", self.sched.explain_wait(self.key(words[0])))],
+            "held" => vec![self.sched.lease_count(self.child(args[0])).to_string()],
+            "why" => vec![format!("{:?}", self.sched.explain_wait(self.key(args[0])))],
             _ => panic!("no such command: {verb}"),
         }
     }
 
-    fn end_attempt(&mut self, how: &str, name: &str) -> Vec<String> {
+    fn end_attempt(&mut self, verb: &str, name: &str) -> Vec<String> {
         let key = self.key(name);
-        let changed = match how {
+        let changed = match verb {
             "done" => self.sched.note_run(self.now, key, &result(Ok(()))),
             "failed" => {
                 let failed = result(Err(Failure::Exit(1)));
@@ -230,8 +231,8 @@ impl World {
             _ => self.sched.note_loss(self.now, key, Loss::HostFault),
         };
         self.sched.remove(key);
-        let shown = changed.then(|| "begins or ends a quarantine".to_owned());
-        shown.into_iter().collect()
+        let output = changed.then(|| "begins or ends a quarantine".to_owned());
+        output.into_iter().collect()
     }
 
     fn end_run(&mut self, ended: &str, name: &str) {
@@ -242,18 +243,18 @@ impl World {
         assert!(other.is_some(), "{name} runs twice");
     }
 
-    fn join(&mut self, words: &[&str]) {
-        let name = words[0];
-        if !self.children.iter().any(|known| known == name) {
+    fn join(&mut self, args: &[&str]) {
+        let name = args[0];
+        if !self.children.iter().any(|candidate| candidate == name) {
             self.children.push(name.to_owned());
         }
         let value = |key| {
-            words
+            args
                 .iter()
-                .find_map(|word| word.strip_prefix(key))
+                .find_map(|arg| arg.strip_prefix(key))
                 .unwrap_or("")
         };
-        let kind = if words.contains(&"foreman") {
+        let kind = if args.contains(&"foreman") {
             ChildKind::Foreman
         } else {
             ChildKind::Worker
@@ -261,10 +262,10 @@ impl World {
         let child = self.child(name);
         self.sched
             .add_child(child, kind, value("site="), value("host="));
-        let offered: Vec<&str> = words[1..]
+        let offered: Vec<&str> = args[1..]
             .iter()
             .copied()
-            .filter(|word| word.starts_with("cores="))
+            .filter(|arg| arg.starts_with("cores="))
             .collect();
         let offered = shapes(&offered);
         if !value("has=").is_empty() {
@@ -276,34 +277,34 @@ impl World {
         self.sched.set_offer(child, &offered);
     }
 
-    fn submit(&mut self, names: &str, words: &[&str]) {
-        let value = |key| words.iter().find_map(|word| word.strip_prefix(key));
+    fn submit(&mut self, names: &str, args: &[&str]) {
+        let value = |key| args.iter().find_map(|arg| arg.strip_prefix(key));
         let mut policy = Policy::default();
         if let Some(name) = value("algorithm=") {
             policy.algorithm = Algorithm::ALL
                 .into_iter()
-                .find(|(_, known)| *known == name)
+                .find(|(_, candidate)| *candidate == name)
                 .unwrap()
                 .0;
         }
-        policy.priority = value("priority=").map_or(0, |word| word.parse().unwrap());
-        policy.fast_abort_percent = value("abort=").map(|word| word.parse().unwrap());
+        policy.priority = value("priority=").map_or(0, |arg| arg.parse().unwrap());
+        policy.fast_abort_percent = value("abort=").map(|arg| arg.parse().unwrap());
         policy.preferred = value("preferred=")
             .into_iter()
             .flat_map(|list| list.split(','))
             .map(str::to_owned)
             .collect();
-        let request = words
+        let request = args
             .iter()
-            .find(|word| word.starts_with("cores="))
+            .find(|arg| arg.starts_with("cores="))
             .copied()
             .unwrap_or("cores=1");
         let category = value("category=").unwrap_or("").to_owned();
         let class = self.sched.acquire_class(ClassSpec {
-            owner: MasterId(value("owner=").map_or(1, |word| word.parse().unwrap())),
+            owner: MasterId(value("owner=").map_or(1, |arg| arg.parse().unwrap())),
             request: Request {
                 resources: shapes(&[request])[0].0,
-                gpu_share_milli: value("share=").map_or(0, |word| word.parse().unwrap()),
+                gpu_share_milli: value("share=").map_or(0, |arg| arg.parse().unwrap()),
                 counted: counted(value("needs=")),
             },
             of_project: counted(value("of_project=")),
@@ -312,8 +313,8 @@ impl World {
             place: String::new(),
             features: String::new(),
             server: 0,
-            has_speculation: words.contains(&"twice"),
-            leased_max: value("at_most=").map(|word| word.parse().unwrap()),
+            has_speculation: args.contains(&"twice"),
+            leased_max: value("at_most=").map(|arg| arg.parse().unwrap()),
             submitter: value("by=").unwrap_or_default().to_owned(),
             needs_permits: false,
             excluded: Vec::new(),
@@ -336,25 +337,25 @@ impl World {
         }
     }
 
-    fn retry(&mut self, words: &[&str]) {
-        let avoid = words
+    fn retry(&mut self, args: &[&str]) {
+        let avoid = args
             .iter()
-            .find_map(|word| word.strip_prefix("avoid="))
+            .find_map(|arg| arg.strip_prefix("avoid="))
             .map(|name| self.child(name));
-        let class = self.class_of(words[0]);
-        self.sched.enqueue(self.key(words[0]), class, avoid);
+        let class = self.class_of(args[0]);
+        self.sched.enqueue(self.key(args[0]), class, avoid);
     }
 
-    fn each(&mut self, words: &[&str], mut act: impl FnMut(&mut Self, TaskKey)) {
-        for name in words.iter().flat_map(|word| range(word)) {
+    fn each(&mut self, args: &[&str], mut act: impl FnMut(&mut Self, TaskKey)) {
+        for name in args.iter().flat_map(|arg| range(arg)) {
             let key = self.key(&name);
             act(self, key);
         }
     }
 
     fn child(&self, name: &str) -> ChildId {
-        let place = self.children.iter().position(|known| known == name);
-        ChildId(place.unwrap_or_else(|| panic!("no child {name}")) as u32)
+        let index = self.children.iter().position(|candidate| candidate == name);
+        ChildId(index.unwrap_or_else(|| panic!("no child {name}")) as u32)
     }
 
     fn child_name(&self, child: ChildId) -> String {
@@ -362,18 +363,18 @@ impl World {
     }
 
     fn key(&self, name: &str) -> TaskKey {
-        let place = self.tasks.iter().position(|(known, _)| known == name);
-        let place = place.unwrap_or_else(|| panic!("no task {name}")) as u64;
+        let index = self.tasks.iter().position(|(candidate, _)| candidate == name);
+        let index = index.unwrap_or_else(|| panic!("no task {name}")) as u64;
         TaskKey {
             master: MasterId(1),
-            task: TaskId(place + 1),
+            task: TaskId(index + 1),
         }
     }
 
     fn class_of(&self, name: &str) -> ClassId {
         self.tasks
             .iter()
-            .find(|(known, _)| known == name)
+            .find(|(candidate, _)| candidate == name)
             .unwrap()
             .1
     }
@@ -391,7 +392,7 @@ fn result(result: Result<(), Failure>) -> RunResult {
     RunResult::without_run(String::new(), result)
 }
 
-/// `t3..t5` is `t3 t4 t5`.
+/// Expands `t3..t5` to `t3`, `t4` and `t5`.
 fn range(names: &str) -> Vec<String> {
     let Some((first, last)) = names.split_once("..") else {
         return vec![names.to_owned()];
@@ -403,13 +404,14 @@ fn range(names: &str) -> Vec<String> {
         .collect()
 }
 
-/// `cores=4,memory=8*16`: sixteen workers of four cores and eight bytes.
-fn shapes(words: &[&str]) -> Vec<(Resources, u32)> {
-    words.iter().map(|word| shape(word)).collect()
+/// Parses worker shapes. For example, `cores=4,memory=8*16` means 16 workers, each with 4 cores and
+/// 8 bytes of memory.
+fn shapes(args: &[&str]) -> Vec<(Resources, u32)> {
+    args.iter().map(|arg| shape(arg)).collect()
 }
 
-fn shape(word: &str) -> (Resources, u32) {
-    let (amounts, count) = word.split_once('*').unwrap_or((word, "1"));
+fn shape(arg: &str) -> (Resources, u32) {
+    let (amounts, count) = arg.split_once('*').unwrap_or((arg, "1"));
     let mut resources = Resources::default();
     for amount in amounts.split(',') {
         match amount.split_once('=').unwrap() {
@@ -423,18 +425,18 @@ fn shape(word: &str) -> (Resources, u32) {
     (resources, count.parse().unwrap())
 }
 
-/// `port:2,scanner:1`: amounts of counted resources.
+/// Parses counted resources such as `port:2,scanner:1`.
 fn counted(list: Option<&str>) -> Counted {
     let amounts = list.into_iter().flat_map(|list| list.split(','));
-    let amounts = amounts.map(|word| word.split_once(':').unwrap());
+    let amounts = amounts.map(|arg| arg.split_once(':').unwrap());
     amounts
         .map(|(name, amount)| (name, amount.parse().unwrap()))
         .collect()
 }
 
-/// `data:10`: ten bytes whose digest is made of the name.
-fn file(word: &str) -> FileRef {
-    let (name, bytes) = word.split_once(':').unwrap();
+/// Parses a file such as `data:10`, which has 10 bytes and a digest derived from its name.
+fn file(arg: &str) -> FileRef {
+    let (name, bytes) = arg.split_once(':').unwrap();
     let mut digest = [0; 32];
     digest[..name.len()].copy_from_slice(name.as_bytes());
     FileRef {
@@ -443,11 +445,11 @@ fn file(word: &str) -> FileRef {
     }
 }
 
-fn span(word: &str) -> Span {
+fn span(arg: &str) -> Span {
     for (unit, us) in [("us", 1), ("ms", 1_000), ("s", 1_000_000)] {
-        if let Some(n) = word.strip_suffix(unit).and_then(|n| n.parse::<u64>().ok()) {
+        if let Some(n) = arg.strip_suffix(unit).and_then(|n| n.parse::<u64>().ok()) {
             return Span(n * us);
         }
     }
-    panic!("no such time: {word}")
+    panic!("no such time: {arg}")
 }

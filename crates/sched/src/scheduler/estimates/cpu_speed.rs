@@ -1,7 +1,8 @@
-//! Decides whether a site's CPUs are slower than the CPUs of other sites.
+//! Decides whether a site's CPUs are slower than those at other sites.
 //!
-//! Long run times may also mean that the site happened to get the long tasks. A site that gets no
-//! more tasks could never disprove that, so the verdict expires while it keeps the site idle.
+//! Long run times may also mean that the site happened to get the long tasks. A site that is
+//! skipped as slow gets no tasks and could never disprove that. The measured slowdown therefore
+//! expires after the site has been skipped for a while.
 
 use std::collections::BTreeSet;
 
@@ -11,20 +12,23 @@ use super::log_mean::{DOUBLING, LogMean, log_of};
 
 #[derive(Debug, Default)]
 pub(in crate::scheduler) struct CpuSpeed {
-    /// Run times here, relative to tasks that another site has run at the same time.
+    /// The log ratio of run times here to concurrent run times at another site.
     pub(super) relative: LogMean,
-    /// The logarithm of the factor by which the site is slower. It is 0 unless that is significant.
+    /// The logarithm of the factor by which the site is slower, or 0 if the difference is not
+    /// statistically significant.
     slowdown: i64,
-    /// How long the site has been passed over since its last comparison, and up to which time.
+    /// How long the site has been skipped since its last comparison, and the end of the last
+    /// counted period.
     held: (Span, Time),
-    /// The number of queued tasks when the site was last passed over.
+    /// The number of queued tasks when the site was last skipped.
     queued: u64,
     /// The cores and GPUs of each kind of worker that the site has had.
     worker_kinds: BTreeSet<(u32, u32)>,
 }
 
 impl CpuSpeed {
-    /// Returns the slowdown for a category that has had `compared_runs` runs compared at this site.
+    /// Returns the slowdown for a task category with `compared_runs` samples at this site, or 0 if
+    /// the evidence is too thin.
     pub(super) fn slowdown(&self, compared_runs: u8) -> i64 {
         if compared_runs > 1 || self.relative.count >= GENERAL_SAMPLES_MIN {
             self.slowdown
@@ -33,23 +37,25 @@ impl CpuSpeed {
         }
     }
 
-    /// Compares a run with the `reference` runs of a site whose relative run time is `other_mean`.
+    /// Adds a run of length `wall`, compared with the `reference` run times at another site.
+    /// `other_mean` is that site's own `relative` mean.
     pub(super) fn add(&mut self, wall: Span, reference: LogMean, other_mean: i64) {
         self.relative.add(log_of(wall.0) - reference.mean);
-        let own = self.relative;
-        // While the tasks get longer, all sites seem slower than the others.
-        let slowdown = own.mean - other_mean.max(0);
+        let relative = self.relative;
+        // Subtract the other site's apparent slowdown, because every site seems slow while tasks
+        // are getting longer.
+        let slowdown = relative.mean - other_mean.max(0);
         let standard_error =
-            (own.variance.max(reference.variance).max(0) / own.count.min(reference.count)).isqrt();
-        let is_significant = own.count > 1 && slowdown > DOUBLING / 3 + 3 * standard_error;
+            (relative.variance.max(reference.variance).max(0) / relative.count.min(reference.count)).isqrt();
+        let is_significant = relative.count > 1 && slowdown > DOUBLING / 3 + 3 * standard_error;
         self.slowdown = if is_significant { slowdown } else { 0 };
         self.held.0 = Span::ZERO;
     }
 
-    /// Records that the site is skipped until `until`, for a task that would take `turnaround`.
-    /// After one to four turnarounds, depending on the number of samples, the site is measured
-    /// again. The measurement waits for the next batch, because a slow task costs most at the end
-    /// of a batch.
+    /// Records that the site is skipped until `until`, for a task that would take `turnaround`
+    /// there. After one to four turnarounds, depending on the number of samples, the measurements
+    /// are reset so that the site is tried again. The reset waits for a new batch of tasks, because
+    /// a slow task does most harm at the end of a batch.
     pub fn hold(&mut self, now: Time, until: Time, turnaround: Span, queued: u64) {
         let (total, counted_until) = self.held;
         self.held = (
@@ -64,7 +70,7 @@ impl CpuSpeed {
         }
     }
 
-    /// Measures the site again if it has a new kind of worker.
+    /// Resets the measurements if the site has a new kind of worker.
     pub fn note_workers(&mut self, shapes: &[(Resources, u32)]) {
         for (shape, _) in shapes {
             if self.worker_kinds.insert((shape.cores_milli, shape.gpus)) {
@@ -80,7 +86,8 @@ impl CpuSpeed {
 
 /// The number of runs after which a slowdown also applies to categories that the site has not run.
 const GENERAL_SAMPLES_MIN: i64 = 4;
-/// Measuring a site again may cost one turnaround, so this limits that cost to a quarter of the time.
+/// Maximum number of turnarounds for which a site is skipped. Trying it again may waste one
+/// turnaround, which is a quarter of that time.
 const HELD_TURNAROUNDS_MAX: u64 = 4;
 
 #[cfg(test)]

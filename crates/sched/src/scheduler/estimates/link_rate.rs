@@ -1,16 +1,17 @@
-//! Measures one direction of a site's link, from the times at which transfers begin and end.
+//! Estimates the bandwidth of one direction of a site's link, from the times at which transfers
+//! begin and end.
 
 use muster_proto::{Span, Time};
 
-/// The rate is the bytes of finished transfers, divided by the time in which any transfer was under
-/// way. Unfinished transfers give an upper bound for it.
+/// A bandwidth estimate: the bytes of finished transfers, divided by the time during which the link
+/// was busy. A transfer that has not finished yet puts an upper bound on the bandwidth.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::scheduler) struct LinkRate {
     /// The bytes of the transfers that are under way.
     pub pending_bytes: u64,
     /// The later of the time at which the link became busy, and the end of the last transfer.
     busy_since: Time,
-    /// Decaying sums over the finished transfers.
+    /// The bytes and the busy time of finished transfers, as decaying sums.
     finished: (u64, Span),
     /// The bytes and time of the transfers that were abandoned since the last finished transfer.
     abandoned: (u64, Span),
@@ -25,13 +26,13 @@ impl LinkRate {
     }
 
     pub fn finish(&mut self, now: Time, bytes: u64) {
-        // Transfers that share the link end together, and the first is charged with all their time.
-        // So the sums decay with the measured time, and not with the number of transfers.
+        // Decay the sums in proportion to the busy time instead of once per transfer. Concurrent
+        // transfers end together, and the first to end accounts for all their time.
         let busy = self.busy_time(now).0;
-        let kept = |sum: u64| sum - scale(sum, busy, self.finished.1.0).min(sum / 4);
+        let decay = |sum: u64| sum - scale(sum, busy, self.finished.1.0).min(sum / 4);
         self.finished = (
-            kept(self.finished.0).saturating_add(bytes),
-            Span(kept(self.finished.1.0)) + self.busy_time(now),
+            decay(self.finished.0).saturating_add(bytes),
+            Span(decay(self.finished.1.0)) + self.busy_time(now),
         );
         self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
         (self.busy_since, self.abandoned) = (now, Default::default());
@@ -45,7 +46,7 @@ impl LinkRate {
         self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
     }
 
-    /// Drops the measurements, because they include the time of an outage.
+    /// Discards the measurements. Called after an outage, which would distort them.
     pub fn restart(&mut self, now: Time) {
         *self = LinkRate {
             pending_bytes: self.pending_bytes,
@@ -75,17 +76,17 @@ impl LinkRate {
             .0
             .saturating_add(self.pending_bytes)
             .max(file_bytes);
-        let least = Span(scale(unfinished_time.0, bytes, unfinished_bytes));
-        self.usual_time(bytes, file_bytes).max(least).min(TIME_MAX)
+        let lower_bound = Span(scale(unfinished_time.0, bytes, unfinished_bytes));
+        self.usual_time(bytes, file_bytes).max(lower_bound).min(TIME_MAX)
     }
 
-    /// Returns the time until all pending transfers have ended. If they are already late, they are
-    /// expected to take as long again.
+    /// Estimates the time until all pending transfers have ended. If they are already late, assumes
+    /// that they need as much time again as they have taken so far.
     pub fn remaining(&self, now: Time, file_bytes: u64) -> Span {
-        let usual = self
+        let expected = self
             .usual_time(self.pending_bytes, file_bytes)
             .min(TIME_MAX);
-        let (allowed, spent) = (usual + Span(usual.0 / 4), self.busy_time(now));
+        let (allowed, spent) = (expected + Span(expected.0 / 4), self.busy_time(now));
         if spent < allowed {
             allowed - spent
         } else {
