@@ -1,4 +1,5 @@
-//! Saves and restores the snapshots of tasks with checkpoints.
+//! Saves and restores checkpoints. A checkpoint is a snapshot of an interrupted task's files and
+//! output streams, from which the task's next attempt continues.
 //!
 //! `named_state` decides whether an attempt has saved anything, `restore` copies a snapshot into a
 //! sandbox, and this module builds a snapshot from the collected files.
@@ -19,17 +20,18 @@ use crate::message::{FinishedRun, RunSpec};
 pub(crate) use layout::Layout;
 pub(crate) use named_state::{NamedState, named_outputs};
 
-/// What a sandbox contributes to a snapshot besides the outputs of its result.
+/// The parts of a snapshot that are not already among the outputs in the run's result.
 #[derive(Debug, Default)]
 pub(crate) struct SavedFiles {
-    /// Outputs that are returned only after a success, and files that no option names.
+    /// Outputs that the user receives only if the task succeeds, and undeclared files that the next
+    /// attempt needs.
     pub outputs: Vec<ReturnedFile>,
     pub layout: Layout,
-    /// The paths of the files that no option names, until they are collected.
+    /// The paths of files that are not declared as outputs but must be collected for the snapshot.
     pub undeclared: Vec<RelPath>,
 }
 
-/// Returns the snapshot of a run that has saved its state.
+/// Builds the snapshot of a run that has saved its state.
 ///
 /// # Errors
 /// Fails if the snapshot cannot be written to the store.
@@ -44,7 +46,8 @@ pub(crate) fn snapshot(
         .as_ref()
         .filter(|_| named_outputs(run).next().is_some())
     else {
-        // A batch job declares no checkpoint files and restarts from the beginning.
+        // Return an empty snapshot, because a task that declares no checkpoint files, such as a
+        // batch job, restarts from the beginning.
         return Ok(Checkpoint::default());
     };
     let outputs = finished.outputs.iter().chain(&saved.outputs);
@@ -82,7 +85,8 @@ fn store_bytes(store: &ContentStore, bytes: &[u8]) -> io::Result<Option<FileRef>
     Ok(Some(FileRef { digest, bytes }))
 }
 
-/// Describes a part of a snapshot that is not a sandbox file. `name` only appears in messages.
+/// Wraps the layout or an output stream as an input of the next attempt. `name` only appears in
+/// messages.
 fn part(name: &str, file: FileRef) -> InputFile {
     let name = RelPath::new(&format!("(checkpoint's {name})")).expect("plain words are a path");
     InputFile {

@@ -1,5 +1,5 @@
-//! Marks directories that need no cleanup. While the mark is valid, the directory is not listed
-//! again.
+//! Remembers that a directory needs no cleanup, so that it does not have to be listed again until
+//! it changes.
 
 use std::ffi::CStr;
 use std::os::fd::BorrowedFd;
@@ -24,22 +24,23 @@ struct Attributes {
 }
 
 impl CleanMark {
-    /// Marks the directory `name` of `parent`; an empty name means `parent` itself.
+    /// Marks the directory `name` in `parent` as clean. An empty name means `parent` itself.
     pub fn set(&mut self, parent: BorrowedFd<'_>, name: &CStr) {
-        let back = Timespec {
+        let backdated_time = Timespec {
             tv_sec: (wall_ms() / 1_000) as i64 - BACKDATE_S,
             tv_nsec: 0,
         };
         let times = Timestamps {
-            last_access: back,
-            last_modification: back,
+            last_access: backdated_time,
+            last_modification: backdated_time,
         };
         let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW;
-        let marked = rustix::fs::utimensat(parent, name, &times, flags);
-        self.0 = marked.ok().and_then(|()| read_attributes(parent, name));
+        let result = rustix::fs::utimensat(parent, name, &times, flags);
+        self.0 = result.ok().and_then(|()| read_attributes(parent, name));
     }
 
-    /// Returns whether the directory `name` of `parent` is the marked one, unchanged and with nothing mounted on it.
+    /// Returns whether `name` in `parent` is still the directory that was marked, is unchanged, and
+    /// has nothing mounted on it.
     pub fn holds(&self, parent: BorrowedFd<'_>, name: &CStr) -> bool {
         self.0.is_some() && self.0 == read_attributes(parent, name)
     }
@@ -52,16 +53,16 @@ const BACKDATE_S: i64 = 60;
 /// 5.8).
 fn read_attributes(parent: BorrowedFd<'_>, name: &CStr) -> Option<Attributes> {
     let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT;
-    let found = rustix::fs::statx(parent, name, flags, StatxFlags::BASIC_STATS).ok()?;
-    let is_mount = StatxAttributes::MOUNT_ROOT;
-    let is_plain =
-        found.stx_attributes_mask.contains(is_mount) && !found.stx_attributes.contains(is_mount);
-    is_plain.then_some(Attributes {
-        device: (found.stx_dev_major, found.stx_dev_minor),
-        inode: found.stx_ino,
-        mode: found.stx_mode,
-        modified: (found.stx_mtime.tv_sec, found.stx_mtime.tv_nsec),
-        changed: (found.stx_ctime.tv_sec, found.stx_ctime.tv_nsec),
+    let stat = rustix::fs::statx(parent, name, flags, StatxFlags::BASIC_STATS).ok()?;
+    let mount_flag = StatxAttributes::MOUNT_ROOT;
+    let is_not_mount_point =
+        stat.stx_attributes_mask.contains(mount_flag) && !stat.stx_attributes.contains(mount_flag);
+    is_not_mount_point.then_some(Attributes {
+        device: (stat.stx_dev_major, stat.stx_dev_minor),
+        inode: stat.stx_ino,
+        mode: stat.stx_mode,
+        modified: (stat.stx_mtime.tv_sec, stat.stx_mtime.tv_nsec),
+        changed: (stat.stx_ctime.tv_sec, stat.stx_ctime.tv_nsec),
     })
 }
 
@@ -95,11 +96,11 @@ mod tests {
                 fs::create_dir(&dir).expect("a directory");
             },
         ];
-        for (at, change) in changes.iter().enumerate() {
+        for (index, change) in changes.iter().enumerate() {
             mark.set(parent.as_fd(), c"dir");
-            assert!(mark.holds(parent.as_fd(), c"dir"), "{at}");
+            assert!(mark.holds(parent.as_fd(), c"dir"), "{index}");
             change();
-            assert!(!mark.holds(parent.as_fd(), c"dir"), "{at}");
+            assert!(!mark.holds(parent.as_fd(), c"dir"), "{index}");
         }
         mark.set(parent.as_fd(), c"");
         assert!(mark.holds(parent.as_fd(), c""), "the directory itself");

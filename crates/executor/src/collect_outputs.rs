@@ -1,4 +1,6 @@
-//! Collects what a task has written into the content store.
+//! Moves a task's output files from its sandbox into the content store. Files are listed separately
+//! in the run's result up to a limit. The remaining files, symbolic links and empty directories go
+//! into one tar archive, called the pack.
 //!
 //! All processes of the task have exited by then, so files do not change while they are read. The
 //! files are untrusted, so no symbolic link is followed out of the sandbox. Unmodified inputs are
@@ -39,7 +41,7 @@ use super::pack::OutputPack;
 use super::remove_tree;
 use super::staged_files::StagedFiles;
 
-/// The places from which and to which outputs are collected.
+/// The sandbox to collect outputs from, and the store that receives them.
 #[derive(Clone, Copy)]
 pub(super) struct OutputSources<'a> {
     pub store: &'a ContentStore,
@@ -47,11 +49,10 @@ pub(super) struct OutputSources<'a> {
     pub work: BorrowedFd<'a>,
     /// Whether the working directory is known to be empty.
     pub is_empty: bool,
-    /// The directory of the slot.
+    /// The slot's directory, in which the pack is written.
     pub slot: BorrowedFd<'a>,
     /// The sandbox's files as they were when the program started.
     pub staged: &'a StagedFiles,
-    /// The task's umask.
     pub umask: Mode,
 }
 
@@ -64,8 +65,8 @@ pub(super) struct CollectedOutputs {
     pub missing: Vec<MissingOutput>,
 }
 
-/// Collects the outputs that `run` declares. `reason` says how the run ended. With `saved`, also
-/// collects the remaining files of a snapshot.
+/// Collects the outputs that `run` declares. `reason` says how the run ended. If `saved` is given,
+/// it receives the additional files that a checkpoint snapshot needs.
 pub(super) fn collect(
     sources: OutputSources<'_>,
     run: &RunSpec,
@@ -75,7 +76,8 @@ pub(super) fn collect(
     let has_succeeded = *reason == ExitReason::Exited(0);
     let mut collector = Collector {
         sources,
-        // The user does not collect the outputs of an attempt that is followed by another attempt.
+        // Bypass the store only if no other attempt can follow, because the client picks up only
+        // the final attempt's outputs.
         direct_dir: (run.direct_dir()).filter(|_| has_succeeded && run.checkpoint.is_none()),
         excluded: ExcludedPaths::new(&run.excluded_paths),
         bytes_left: run.output_bytes_max,
@@ -111,10 +113,11 @@ pub(super) fn collect(
         collector.collect_unchanged(run)?;
     }
     if has_succeeded && !sources.is_empty {
-        // Undeclared files must not fill the report, nor make it fail.
-        let unnamed = collector.find_unnamed(run).unwrap_or_default();
-        let room = FILES_PER_TASK_MAX.saturating_sub(collector.listed_count());
-        collector.dropped.extend(unnamed.into_iter().take(room));
+        // Undeclared files only cause a warning, so ignore errors and stay within the result's file
+        // limit.
+        let undeclared_files = collector.find_unnamed(run).unwrap_or_default();
+        let entries_left = FILES_PER_TASK_MAX.saturating_sub(collector.listed_count());
+        collector.dropped.extend(undeclared_files.into_iter().take(entries_left));
     }
     Ok(CollectedOutputs {
         outputs: collector.outputs,
@@ -123,18 +126,18 @@ pub(super) fn collect(
     })
 }
 
-/// Moves the file `name` of the directory `dir` into the store, which may keep the file itself.
+/// Moves the file `name` in `dir` into the store, without copying it if possible.
 ///
 /// # Errors
-/// Fails if the file is not the regular file `wanted`, or cannot be stored.
+/// Fails if the file is no longer the one that `expected` describes, or cannot be stored.
 pub(super) fn adopt(
     store: &ContentStore,
     dir: BorrowedFd<'_>,
     name: &[u8],
-    wanted: &Stat,
+    expected: &Stat,
 ) -> io::Result<Digest> {
-    let found = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
-    if !is_same_file(&found, wanted) {
+    let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
+    if !is_same_file(&stat, expected) {
         return Err(io::Error::other(
             "the output was replaced while it was being collected",
         ));
@@ -145,7 +148,7 @@ pub(super) fn adopt(
     Ok(digest)
 }
 
-/// Returns the exit reason of a run whose outputs or streams the store cannot take.
+/// Converts an error from storing an output file or stream into an exit reason.
 pub(super) fn store_failure(name: &str, error: &io::Error) -> ExitReason {
     if is_no_space(error) {
         return ExitReason::NoSpace;
@@ -164,12 +167,12 @@ pub(super) fn is_no_space(error: &io::Error) -> bool {
     )
 }
 
-/// Collects the outputs of one run.
 struct Collector<'a> {
     sources: OutputSources<'a>,
-    /// The directory to which single files are moved instead of the store.
+    /// A directory shared with a `muster` command on this host. If set, files that are not packed
+    /// are moved there instead of into the store.
     direct_dir: Option<&'a Path>,
-    /// What `--output .` leaves out.
+    /// The paths that are excluded from `--output .`.
     excluded: ExcludedPaths,
     bytes_left: u64,
     search_steps_left: u64,
@@ -178,9 +181,9 @@ struct Collector<'a> {
     outputs: Vec<ReturnedFile>,
     dropped: Vec<DroppedFile>,
     missing: Vec<MissingOutput>,
-    /// The names of everything that is returned.
+    /// The names of all entries collected so far.
     taken: HashSet<RelPath>,
-    /// Links that are yet to be returned.
+    /// Symbolic links, which are collected after all other entries.
     links: Vec<FoundLink>,
     /// Symbolic links that a pattern did not follow, and that may hide matches.
     unsearched_links: Vec<RelPath>,
@@ -197,10 +200,9 @@ struct FoundLink {
     is_named: bool,
 }
 
-/// Names of entries of one directory, as components of a [`RelPath`].
+/// The entry names in one directory, encoded as [`RelPath`] components.
 type EntryNames = BTreeSet<String>;
 
-/// The kind of a directory entry.
 enum EntryKind {
     /// A regular file, which is returned.
     File,
@@ -212,7 +214,7 @@ enum EntryKind {
 }
 
 impl Collector<'_> {
-    /// Collects what one declaration names: a file, a directory's files at any depth, or all entries that match a
+    /// Collects one declared output: a file, a whole directory tree, or all entries that match a
     /// pattern.
     fn collect_declared(&mut self, output: &OutputFile) -> Result<(), ExitReason> {
         let name = &output.name;
@@ -224,7 +226,8 @@ impl Collector<'_> {
         // Staged inputs do not satisfy a declaration unless the task has written something there.
         let mut had_inputs = false;
         let entry = match self.open_subdirectory(split_name(name.as_str()).0) {
-            // A directory that is called `*` must not hide the other matches.
+            // Skip the literal lookup and search by pattern, so that a directory that is really
+            // called `*` does not hide the other matches.
             _ if glob::name_to_prepare(output).parts().count() < name.parts().count() => {
                 Err(MissingReason::Absent)
             }
@@ -284,12 +287,13 @@ impl Collector<'_> {
             Err(reason) => return self.record_missing(name, reason, output).map(|()| false),
         };
         let has_matches = !matches.is_empty();
-        // An earlier declaration may have moved the matches into the store.
+        // Report the output as missing, unless an earlier declaration has already moved matching
+        // files into the store.
         if !has_matches
             && !self
                 .taken
                 .iter()
-                .any(|taken| pattern.covers(taken.as_str()))
+                .any(|collected_name| pattern.covers(collected_name.as_str()))
         {
             self.record_missing(name, MissingReason::Absent, output)?;
         }
@@ -302,7 +306,8 @@ impl Collector<'_> {
         Ok(has_matches)
     }
 
-    /// Returns the entries that match the pattern `name`, by the names of their directories.
+    /// Returns the entries that match `pattern`, grouped by parent directory. `name` is used in
+    /// errors.
     fn find_matches(
         &mut self,
         pattern: &PathPattern,
@@ -325,9 +330,9 @@ impl Collector<'_> {
         };
         let add_match = |path: Vec<u8>| {
             let path = full_name(&path);
-            let (parent, last) = split_name(path.trim_start_matches('/'));
+            let (parent, file_name) = split_name(path.trim_start_matches('/'));
             let names = matches.entry(parent.to_owned()).or_default();
-            names.insert(last.to_owned());
+            names.insert(file_name.to_owned());
             count += 1;
             if count > LISTED_MAX {
                 ControlFlow::Break(())
@@ -344,15 +349,16 @@ impl Collector<'_> {
 
     /// Returns whether the task created this directory with stricter permissions than the default.
     fn is_private(&self, name: &RelPath, dir: BorrowedFd<'_>, output: &OutputFile) -> bool {
-        let usual = 0o055 & !self.sources.umask.as_raw_mode();
-        let is_closed =
-            |found: Stat| found.st_mode & 0o700 == 0o700 && found.st_mode & usual != usual;
+        let default_bits = 0o055 & !self.sources.umask.as_raw_mode();
+        let is_restricted =
+            |stat: Stat| stat.st_mode & 0o700 == 0o700 && stat.st_mode & default_bits != default_bits;
         output.location != OutputLocation::Site
-            && rustix::fs::fstat(dir).is_ok_and(is_closed)
+            && rustix::fs::fstat(dir).is_ok_and(is_restricted)
             && !self.sources.staged.contains(&name.as_bytes())
     }
 
-    /// Adds an empty or private directory that the task has made.
+    /// Collects a directory that needs an entry of its own, because it is empty or has restricted
+    /// permissions.
     fn add_directory(
         &mut self,
         name: &RelPath,
@@ -360,29 +366,29 @@ impl Collector<'_> {
         output: &OutputFile,
     ) -> Result<(), ExitReason> {
         let bytes = name.as_bytes();
-        let below = format!("{name}/");
+        let prefix = format!("{name}/");
         let had_outputs = self
             .taken
             .iter()
-            .any(|taken| taken.as_str().starts_with(&below));
+            .any(|collected_name| collected_name.as_str().starts_with(&prefix));
         if had_outputs {
             return Ok(());
         }
         if output.location == OutputLocation::Site || self.sources.staged.contains(&bytes) {
-            // Only the tasks that read this output need it.
+            // Treat the directory like an unchanged input, because only dependent tasks need it.
             self.unchanged
                 .extend((!output.is_whole_directory()).then(|| (name.clone(), output.location)));
             return Ok(());
         }
-        let added = rustix::fs::fstat(dir)
+        let result = rustix::fs::fstat(dir)
             .map_err(io::Error::from)
-            .and_then(|found| self.pack.add_directory(&bytes, self.attributes_of(&found)));
+            .and_then(|stat| self.pack.add_directory(&bytes, self.attributes_of(&stat)));
         self.taken.insert(name.clone());
-        added.map_err(|error| store_failure(name.as_str(), &error))
+        result.map_err(|error| store_failure(name.as_str(), &error))
     }
 
-    /// Collects the entries `names` of the directory `dir`, called `parent`, and appends directories among them to
-    /// `pending`.
+    /// Collects the entries `names` in `dir`, whose path in the sandbox is `parent`. Appends
+    /// subdirectories to `pending`.
     fn collect_entries(
         &mut self,
         dir: BorrowedFd<'_>,
@@ -392,17 +398,17 @@ impl Collector<'_> {
         pending: &mut Vec<RelPath>,
     ) -> Result<(), ExitReason> {
         let first = pending.len();
-        for last in names {
-            let is_of_tool = glob::is_tool_directory(&last);
-            let full = match parent {
-                "" => last,
-                _ => format!("{parent}/{last}"),
+        for file_name in names {
+            let is_tool_directory = glob::is_tool_directory(&file_name);
+            let path = match parent {
+                "" => file_name,
+                _ => format!("{parent}/{file_name}"),
             };
-            if output.is_whole_directory() && (is_of_tool || self.excluded.covers(&full)) {
+            if output.is_whole_directory() && (is_tool_directory || self.excluded.covers(&path)) {
                 continue;
             }
-            let Ok(name) = RelPath::new(&full) else {
-                self.record_missing(&full, MissingReason::BadName, output)?;
+            let Ok(name) = RelPath::new(&path) else {
+                self.record_missing(&path, MissingReason::BadName, output)?;
                 continue;
             };
             match self.collect_entry(dir, &name, output)? {
@@ -426,17 +432,18 @@ impl Collector<'_> {
         Ok(())
     }
 
-    /// Collects the entry of `dir` that the last component of `name` names, if it is a regular file that the task has
-    /// written.
+    /// Looks up the last component of `name` in `dir`, and collects the entry if it is a regular
+    /// file that the task has written. Returns the entry's kind or the reason why it is missing.
+    /// The outer error fails the whole run.
     fn collect_entry(
         &mut self,
         dir: BorrowedFd<'_>,
         name: &RelPath,
         output: &OutputFile,
     ) -> Result<Result<EntryKind, MissingReason>, ExitReason> {
-        let last = os_text::decode(split_name(name.as_str()).1);
-        let found = match rustix::fs::statat(dir, &*last, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(found) => found,
+        let file_name = os_text::decode(split_name(name.as_str()).1);
+        let stat = match rustix::fs::statat(dir, &*file_name, AtFlags::SYMLINK_NOFOLLOW) {
+            Ok(stat) => stat,
             // An earlier declaration of the same file has moved it into the store.
             Err(Errno::NOENT) if self.taken.contains(name) => return Ok(Ok(EntryKind::File)),
             Err(Errno::NOENT) => return Ok(Err(MissingReason::Absent)),
@@ -444,10 +451,10 @@ impl Collector<'_> {
             Err(Errno::ACCESS) => return Ok(Err(MissingReason::Unreadable)),
             Err(error) => return Err(store_failure(name.as_str(), &error.into())),
         };
-        match FileType::from_raw_mode(found.st_mode) {
+        match FileType::from_raw_mode(stat.st_mode) {
             FileType::RegularFile => {}
             FileType::Directory => return Ok(Ok(EntryKind::Directory)),
-            FileType::Symlink if self.is_unchanged(name, &found) => {
+            FileType::Symlink if self.is_unchanged(name, &stat) => {
                 return Ok(Ok(EntryKind::Unchanged));
             }
             FileType::Symlink => return Ok(Ok(EntryKind::Link)),
@@ -459,10 +466,10 @@ impl Collector<'_> {
             }
             FileType::Unknown => return Ok(Err(MissingReason::SpecialFile)),
         }
-        if output.need != OutputNeed::Present && self.is_unchanged(name, &found) {
+        if output.need != OutputNeed::Present && self.is_unchanged(name, &stat) {
             return Ok(Ok(EntryKind::Unchanged));
         }
-        match self.take_file(dir, &last, name, output, &found) {
+        match self.take_file(dir, &file_name, name, output, &stat) {
             Ok(()) => Ok(Ok(EntryKind::File)),
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
                 Err(ExitReason::TooMuchOutput)
@@ -470,7 +477,8 @@ impl Collector<'_> {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 Ok(Err(MissingReason::Unreadable))
             }
-            // A mount point can be neither moved nor unlinked.
+            // The file is a mount point, which cannot be moved or unlinked. Report it like a link
+            // out of the sandbox.
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
                 Ok(Err(MissingReason::Link))
             }
@@ -478,8 +486,8 @@ impl Collector<'_> {
         }
     }
 
-    fn is_unchanged(&self, name: &RelPath, found: &Stat) -> bool {
-        self.sources.staged.is_unchanged(&name.as_bytes(), found)
+    fn is_unchanged(&self, name: &RelPath, stat: &Stat) -> bool {
+        self.sources.staged.is_unchanged(&name.as_bytes(), stat)
     }
 
     /// Collects a regular file, either separately or packed if there are many files. Small files
@@ -487,14 +495,14 @@ impl Collector<'_> {
     fn take_file(
         &mut self,
         dir: BorrowedFd<'_>,
-        last: &[u8],
+        file_name: &[u8],
         name: &RelPath,
         output: &OutputFile,
-        found: &Stat,
+        stat: &Stat,
     ) -> io::Result<()> {
-        let bytes = found.st_size as u64;
-        let has_room = self.listed_count() < LISTED_FILES_MAX && self.name_bytes < LISTED_BYTES_MAX;
-        let is_separate = has_room
+        let bytes = stat.st_size as u64;
+        let fits_in_result = self.listed_count() < LISTED_FILES_MAX && self.name_bytes < LISTED_BYTES_MAX;
+        let is_separate = fits_in_result
             && (bytes > PACKED_BYTES_MAX || self.outputs.len() < SEPARATE_FILES_MAX)
             || output.location == OutputLocation::Site;
         if bytes > self.bytes_left || (is_separate && self.listed_count() >= FILES_PER_TASK_MAX) {
@@ -505,29 +513,29 @@ impl Collector<'_> {
         if is_separate {
             let direct_dir = self.direct_dir.filter(|_| !output.location.is_at_site());
             let direct =
-                direct_dir.and_then(|destination| take_output(destination, dir, last, found));
+                direct_dir.and_then(|destination| take_output(destination, dir, file_name, stat));
             let digest = match &direct {
                 Some(direct) => direct.digest,
-                None => adopt(self.sources.store, dir, last, found)?,
+                None => adopt(self.sources.store, dir, file_name, stat)?,
             };
             self.name_bytes += name.as_str().len();
             self.outputs.push(ReturnedFile {
                 direct_number: direct.and_then(|moved| std::num::NonZeroU64::new(moved.number)),
-                ..self.returned(name, FileRef { digest, bytes }, found, output)
+                ..self.returned(name, FileRef { digest, bytes }, stat, output)
             });
         } else {
             let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-            let file = File::from(rustix::fs::openat(dir, last, flags, Mode::empty())?);
-            let attributes = self.attributes_of(found);
+            let file = File::from(rustix::fs::openat(dir, file_name, flags, Mode::empty())?);
+            let attributes = self.attributes_of(stat);
             self.pack
                 .add_file(&name.as_bytes(), attributes, bytes, file)?;
-            rustix::fs::unlinkat(dir, last, AtFlags::empty())?;
+            rustix::fs::unlinkat(dir, file_name, AtFlags::empty())?;
         }
         self.taken.insert(name.clone());
         Ok(())
     }
 
-    /// Returns the number of files that the result names so far.
+    /// Returns the number of files listed in the result so far.
     fn listed_count(&self) -> usize {
         self.outputs.len() + self.dropped.len()
     }
@@ -536,10 +544,10 @@ impl Collector<'_> {
         &self,
         name: &RelPath,
         file: FileRef,
-        found: &Stat,
+        stat: &Stat,
         output: &OutputFile,
     ) -> ReturnedFile {
-        let attributes = self.attributes_of(found);
+        let attributes = self.attributes_of(stat);
         ReturnedFile::new(name.clone(), file, output.location).with_attributes(attributes)
     }
 
@@ -574,24 +582,24 @@ impl Collector<'_> {
         let work = self.sources.work;
         let name = link.name.as_bytes();
         let target = rustix::fs::readlinkat(work, &*name, Vec::new())?;
-        let found = rustix::fs::statat(work, &*name, AtFlags::SYMLINK_NOFOLLOW)?;
-        let attributes = self.attributes_of(&found);
+        let stat = rustix::fs::statat(work, &*name, AtFlags::SYMLINK_NOFOLLOW)?;
+        let attributes = self.attributes_of(&stat);
         let target_name = resolve_name(&name, target.as_bytes());
-        let is_at_user = |name: &RelPath| {
+        let user_has_file = |name: &RelPath| {
             self.taken.contains(name)
                 || (!link.is_named && self.sources.staged.contains(&name.as_bytes()))
         };
-        if target_name.as_ref().is_some_and(is_at_user) {
+        if target_name.as_ref().is_some_and(user_has_file) {
             self.pack.add_link(&name, target.as_bytes(), attributes)?;
             return Ok(Ok(()));
         }
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let within = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
-        let Ok(file) = open_within(work, &*name, flags, within) else {
+        let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
+        let Ok(file) = open_within(work, &*name, flags, resolve_flags) else {
             return Ok(Err(MissingReason::Link));
         };
-        let found = rustix::fs::fstat(&file)?;
-        let kind = FileType::from_raw_mode(found.st_mode);
+        let stat = rustix::fs::fstat(&file)?;
+        let kind = FileType::from_raw_mode(stat.st_mode);
         if kind == FileType::Directory && !link.is_named {
             self.pack.add_link(&name, target.as_bytes(), attributes)?;
             return Ok(Ok(()));
@@ -605,7 +613,7 @@ impl Collector<'_> {
         self.outputs.push(self.returned(
             &link.name,
             FileRef { digest, bytes },
-            &found,
+            &stat,
             &link.output,
         ));
         Ok(Ok(()))
@@ -613,13 +621,13 @@ impl Collector<'_> {
 
     /// Returns the attributes of an output. Default permissions are reported without the task's
     /// umask, because the user's umask is applied on delivery.
-    fn attributes_of(&self, found: &Stat) -> FileAttributes {
-        let (mode, umask) = (found.st_mode & 0o777, self.sources.umask.as_raw_mode());
+    fn attributes_of(&self, stat: &Stat) -> FileAttributes {
+        let (mode, umask) = (stat.st_mode & 0o777, self.sources.umask.as_raw_mode());
         let is_default = |default: &u32| mode == default & !umask;
-        let seconds = found.st_mtime.saturating_mul(1_000_000_000);
+        let seconds = stat.st_mtime.saturating_mul(1_000_000_000);
         FileAttributes {
             mode: [0o666, 0o777].into_iter().find(is_default).unwrap_or(mode) as u16,
-            modified_ns: seconds.saturating_add(found.st_mtime_nsec as i64),
+            modified_ns: seconds.saturating_add(stat.st_mtime_nsec as i64),
         }
     }
 
@@ -638,14 +646,14 @@ impl Collector<'_> {
     /// points are refused, because what is mounted there does not belong to the sandbox.
     fn open_subdirectory(&self, name: &str) -> Result<OwnedFd, MissingReason> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let within = ResolveFlags::NO_XDEV;
-        let open = |dir: BorrowedFd<'_>, part: &[u8]| match open_within(dir, part, flags, within) {
+        let resolve_flags = ResolveFlags::NO_XDEV;
+        let open = |dir: BorrowedFd<'_>, part: &[u8]| match open_within(dir, part, flags, resolve_flags) {
             Ok(dir) => Ok(dir),
             Err(Errno::XDEV) => Err(MissingReason::Link),
             Err(Errno::ACCESS) => Err(MissingReason::Unreadable),
             Err(Errno::LOOP | Errno::NOTDIR) => {
                 match rustix::fs::statat(dir, part, AtFlags::SYMLINK_NOFOLLOW) {
-                    Ok(found) if FileType::from_raw_mode(found.st_mode) == FileType::Symlink => {
+                    Ok(stat) if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink => {
                         Err(MissingReason::Link)
                     }
                     _ => Err(MissingReason::Absent),
@@ -660,15 +668,15 @@ impl Collector<'_> {
         Ok(dir)
     }
 
-    /// Lists the entries of `dir`, called `name`, in order.
+    /// Returns the sorted entries of `dir`. `name` is used in errors.
     fn list_directory(&self, dir: BorrowedFd<'_>, name: &str) -> Result<EntryNames, ExitReason> {
         let mut buffer = [MaybeUninit::uninit(); remove_tree::BUFFER_BYTES];
         let mut names = BTreeSet::new();
-        let listed = remove_tree::read_entries(dir, &mut buffer, |entry: &CStr, _| {
+        let result = remove_tree::read_entries(dir, &mut buffer, |entry: &CStr, _| {
             names.insert(os_text::encode_except(entry.to_bytes(), char::is_control).into_owned());
             names.len() <= LISTED_MAX
         });
-        listed.map_err(|error| store_failure(name, &error))?;
+        result.map_err(|error| store_failure(name, &error))?;
         if names.len() > LISTED_MAX {
             return Err(ExitReason::TooMuchOutput);
         }
@@ -701,7 +709,7 @@ impl Collector<'_> {
     }
 }
 
-/// Lets files be taken from a directory that the task has made read-only.
+/// Restores write permission on a directory, so that files can be moved out of it.
 fn make_writable(dir: BorrowedFd<'_>) -> io::Result<()> {
     let mode = Mode::from_raw_mode(rustix::fs::fstat(dir)?.st_mode);
     if !mode.contains(Mode::WUSR) {
@@ -737,7 +745,7 @@ fn is_same_file(a: &Stat, b: &Stat) -> bool {
     (a.st_dev, a.st_ino, a.st_mode) == (b.st_dev, b.st_ino, b.st_mode)
 }
 
-/// The largest file that counts as small for packing.
+/// The size above which a file is returned separately rather than packed, if possible.
 const PACKED_BYTES_MAX: u64 = 1 << 20;
 /// The maximum number of entries in one directory, or of matches of one pattern.
 const LISTED_MAX: usize = 1 << 20;

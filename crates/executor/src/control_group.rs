@@ -1,4 +1,5 @@
-//! A slot's cgroup, which limits the memory of its tasks and divides CPU time among slots.
+//! Manages one cgroup per worker slot, to limit task memory and to divide CPU time among slots. The
+//! slot's supervisor process joins the cgroup, and the tasks that it starts inherit it.
 //!
 //! cgroup v1 has one hierarchy per controller, and v2 has a single hierarchy. A slot gets a cgroup
 //! only if this user may create one. Otherwise memory use is polled, and CPU time is not
@@ -56,7 +57,7 @@ impl ControlGroup {
         let unified = unified_parent();
         let joined = enter_own(&name, "cpu", unified.as_deref());
         if let Some((group, Version::Second)) = &joined {
-            // The supervisor before this one may have left the limit of its last task.
+            // Clear the memory limit, because a previous supervisor may have left one behind.
             let _ = fs::write(group.join("memory.max"), Version::Second.unlimited());
         }
         Self {
@@ -67,8 +68,8 @@ impl ControlGroup {
         }
     }
 
-    /// Sets the slot's CPU share to this many cores. The slot may use more while other slots are
-    /// idle.
+    /// Sets the slot's CPU share, in thousandths of a core. The slot may use more while other slots
+    /// are idle.
     pub fn set_cores(&mut self, cores_milli: u32) {
         if let Some(control) = &mut self.processors
             && control.cores_milli != cores_milli
@@ -106,8 +107,8 @@ impl ControlGroup {
         bytes_max.is_some()
     }
 
-    /// Returns the memory use at which the kernel killed a process of the current task, if it
-    /// killed any.
+    /// Returns the cgroup's memory limit in bytes if the kernel has OOM-killed a process of the
+    /// current task.
     pub fn exceeded_memory(&self) -> Option<u64> {
         let control = self.memory.as_ref()?;
         let bytes_max = control.bytes_max?;
@@ -192,7 +193,8 @@ pub(super) fn tidy() {
         let entries = fs::read_dir(parent).into_iter().flatten().flatten();
         for entry in entries.take(ENTRIES_MAX) {
             if entry.file_name().to_string_lossy().starts_with(PREFIX) {
-                // This fails for a cgroup that still has processes.
+                // Cgroups that are still in use are safe, because the kernel refuses to remove
+                // them.
                 let _ = fs::remove_dir(entry.path());
             }
         }
@@ -205,31 +207,31 @@ pub(super) fn tidy() {
 /// Does nothing unless the cgroup is delegated to Muster, for example by `systemd-run --scope -p
 /// Delegate=yes`: either systemd has marked it, or all its processes run this executable.
 fn prepare_unified_parent() {
-    let Some(own) = unified_parent().or_else(|| own_directory("")) else {
+    let Some(current_group) = unified_parent().or_else(|| own_directory("")) else {
         return;
     };
-    let read = |name: &str| fs::read_to_string(own.join(name)).unwrap_or_default();
+    let read = |name: &str| fs::read_to_string(current_group.join(name)).unwrap_or_default();
     let program = |process: &str| fs::read_link(format!("/proc/{process}/exe")).ok();
-    let is_marked = ["user.delegate", "trusted.delegate"]
+    let is_delegated = ["user.delegate", "trusted.delegate"]
         .iter()
-        .any(|name| rustix::fs::getxattr(&own, *name, &mut [0_u8; 8][..]).is_ok());
-    let is_ours = |process: &str| {
+        .any(|name| rustix::fs::getxattr(&current_group, *name, &mut [0_u8; 8][..]).is_ok());
+    let is_muster_process = |process: &str| {
         process == std::process::id().to_string() || program(process) == program("self")
     };
     if !has_word(&read("cgroup.controllers"), ' ', "memory")
-        || !(is_marked || read("cgroup.procs").lines().all(is_ours))
+        || !(is_delegated || read("cgroup.procs").lines().all(is_muster_process))
     {
         return;
     }
     // Retry, because the processes may fork while they are being moved.
     for _ in 0..TRIES {
-        if enter(&own.join(WORKER_GROUP)).is_err() {
+        if enter(&current_group.join(WORKER_GROUP)).is_err() {
             return;
         }
         for process in read("cgroup.procs").lines() {
-            let _ = fs::write(own.join(WORKER_GROUP).join("cgroup.procs"), process);
+            let _ = fs::write(current_group.join(WORKER_GROUP).join("cgroup.procs"), process);
         }
-        let enable = |controller| fs::write(own.join("cgroup.subtree_control"), controller);
+        let enable = |controller| fs::write(current_group.join("cgroup.subtree_control"), controller);
         if enable("+memory").is_ok() {
             let _ = enable("+cpu");
             return;
@@ -248,8 +250,8 @@ pub fn limits_memory() -> bool {
 /// Finds the parent of the slots' cgroups in a controller's hierarchy. `unified` is the parent in
 /// cgroup v2.
 fn find_parent(controller: &str, unified: Option<&Path>) -> Option<(PathBuf, Version)> {
-    if let Some(own) = own_directory(controller) {
-        return Some((own, Version::First));
+    if let Some(current_group) = own_directory(controller) {
+        return Some((current_group, Version::First));
     }
     let parent = unified?;
     let controllers = fs::read_to_string(parent.join("cgroup.subtree_control")).ok()?;
@@ -258,8 +260,8 @@ fn find_parent(controller: &str, unified: Option<&Path>) -> Option<(PathBuf, Ver
 
 /// Finds the parent of the slots' cgroups in cgroup v2.
 fn unified_parent() -> Option<PathBuf> {
-    let own = own_directory("").filter(|own| own.ends_with(WORKER_GROUP))?;
-    own.parent().map(Path::to_owned)
+    let current_group = own_directory("").filter(|current_group| current_group.ends_with(WORKER_GROUP))?;
+    current_group.parent().map(Path::to_owned)
 }
 
 /// Moves this process into its slot's cgroup for `controller`. Returns the cgroup's directory.
@@ -289,26 +291,26 @@ fn own_directory(controller: &str) -> Option<PathBuf> {
 
 fn find_directory(groups: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
     // A line is `number:controllers:group`.
-    let own = groups.lines().find_map(|line| {
+    let current_group = groups.lines().find_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         has_word(controllers, ',', controller).then_some(group)
     })?;
     mounts.lines().find_map(|line| {
-        let (mount, system) = line.split_once(" - ")?;
+        let (mount, file_system) = line.split_once(" - ")?;
         let mut mount = mount.split(' ').skip(3);
-        let (root, point) = (mount.next()?, mount.next()?);
-        let (kind, options) = (system.split(' ').next()?, system.split(' ').next_back()?);
+        let (root, mount_point) = (mount.next()?, mount.next()?);
+        let (kind, options) = (file_system.split(' ').next()?, file_system.split(' ').next_back()?);
         let is_wanted = match controller {
             "" => kind == "cgroup2",
             _named => kind == "cgroup" && has_word(options, ',', controller),
         };
-        let below = Path::new(own).strip_prefix(root).ok()?;
-        is_wanted.then(|| Path::new(point).join(below))
+        let relative_path = Path::new(current_group).strip_prefix(root).ok()?;
+        is_wanted.then(|| Path::new(mount_point).join(relative_path))
     })
 }
 
 fn has_word(text: &str, separator: char, word: &str) -> bool {
-    text.trim().split(separator).any(|found| found == word)
+    text.trim().split(separator).any(|candidate| candidate == word)
 }
 
 /// Replaces the value of a control file.
@@ -320,7 +322,7 @@ fn write(file: &File, value: &str) -> io::Result<()> {
 const PREFIX: &str = "muster-slot-";
 /// The cgroup of the worker's own processes, in cgroup v2.
 const WORKER_GROUP: &str = "muster-worker";
-/// How often to try entering a cgroup.
+/// The maximum number of attempts to enter a cgroup.
 const TRIES: usize = 3;
 /// Added to each memory limit for the supervisor, which shares the task's cgroup.
 const RESERVED_BYTES: u64 = 8 << 20;
@@ -390,8 +392,8 @@ mod tests {
                 ..ControlGroup::default()
             };
             assert!(slot.limit_memory(Some(200 << 20)));
-            let told = fs::read_to_string(group.path().join(limit)).expect("read");
-            assert_eq!(told, (208_u64 << 20).to_string());
+            let written_limit = fs::read_to_string(group.path().join(limit)).expect("read");
+            assert_eq!(written_limit, (208_u64 << 20).to_string());
             assert_eq!(slot.exceeded_memory(), None, "earlier tasks do not count");
             fs::write(group.path().join(events), "low 0\noom_kill 4\n").expect("written");
             assert_eq!(slot.exceeded_memory(), Some(208 << 20));

@@ -1,5 +1,6 @@
-//! Moves files between a sandbox and the directory that a `muster` command shares with its workers
-//! on the same host. [`DirectInput`] describes how these files are passed.
+//! Passes files directly between a `muster` command and its workers on the same host, bypassing the
+//! content store. The files are moved through a shared directory, `direct_dir`, in which they are
+//! named by number. See [`DirectInput`].
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -18,32 +19,32 @@ use rustix::fs::{CWD, Mode, OFlags, RenameFlags, Stat};
 use super::message::ExitReason;
 use super::place_inputs::{path_of, staging_failure};
 
-/// An output that was moved to the command's directory.
+/// An output that was moved to the shared directory.
 pub(super) struct DirectOutput {
     pub digest: Digest,
     pub number: u64,
 }
 
-/// Places an input in the current directory. Uses the prepared copy if it still exists, and
-/// otherwise copies the user's file.
+/// Places an input in the current directory. Moves the copy that the command prepared in
+/// `direct_dir` if it still exists, and otherwise copies the user's original file.
 pub(super) fn place_input(direct_dir: &Path, input: &DirectInput) -> Result<(), ExitReason> {
     let (copy, name) = (
         DirectInput::path(direct_dir, input.number),
         path_of(&input.name),
     );
-    let placed = fs::rename(&copy, &name).or_else(|_| {
-        // Nothing can be renamed into an overlay.
-        let found = copy.metadata()?;
-        let changed_ns = muster_store::direct_copy::changed_ns(&found);
-        let own = DirectInput {
+    let move_result = fs::rename(&copy, &name).or_else(|_| {
+        // Fall back to copying, because files cannot be renamed into an overlay mount.
+        let metadata = copy.metadata()?;
+        let changed_ns = muster_store::direct_copy::changed_ns(&metadata);
+        let prepared_input = DirectInput {
             changed_ns,
             ..input.clone()
         };
-        copy_input(&copy, &own, &name).and_then(|()| fs::remove_file(&copy))
+        copy_input(&copy, &prepared_input, &name).and_then(|()| fs::remove_file(&copy))
     });
     let source = os_text::decode(&input.source);
     let source = Path::new(OsStr::from_bytes(&source));
-    match placed.or_else(|_| copy_input(source, input, &name)) {
+    match move_result.or_else(|_| copy_input(source, input, &name)) {
         Ok(()) => Ok(()),
         Err(error)
             if matches!(
@@ -57,27 +58,26 @@ pub(super) fn place_input(direct_dir: &Path, input: &DirectInput) -> Result<(), 
     }
 }
 
-/// Moves the regular file `name` of `dir`, which has the attributes `found`, to `direct_dir`.
-/// Returns `None` if the file must go through the store, because it has other hard links or cannot
-/// be moved.
+/// Moves the regular file `name` from `dir` to `direct_dir`. Returns `None` if the file must go
+/// through the store, because it has other hard links or cannot be moved.
 pub(super) fn take_output(
     direct_dir: &Path,
     dir: BorrowedFd<'_>,
     name: &[u8],
-    found: &Stat,
+    stat: &Stat,
 ) -> Option<DirectOutput> {
-    if found.st_nlink != 1 {
+    if stat.st_nlink != 1 {
         return None;
     }
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::openat(dir, name, flags, Mode::empty()).ok()?);
     let (digest, bytes) = hash_open_file(file).ok()?;
-    if bytes != found.st_size as u64 {
+    if bytes != stat.st_size as u64 {
         return None;
     }
-    // The number is random, because the workers of one command do not coordinate.
+    // Pick a random number, because several workers share the directory without coordinating.
     let number = RandomState::new()
-        .hash_one((std::process::id(), found.st_ino))
+        .hash_one((std::process::id(), stat.st_ino))
         .max(1);
     let target = direct_output_path(direct_dir, number);
     rustix::fs::renameat_with(dir, name, CWD, target, RenameFlags::NOREPLACE).ok()?;

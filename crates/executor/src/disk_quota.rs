@@ -46,7 +46,7 @@ impl DiskQuota {
         }
     }
 
-    /// Measures the sandbox if a check is due, and returns the exit reason of a run that exceeds a limit.
+    /// Measures the sandbox if a check is due. Returns an exit reason if a limit is exceeded.
     pub fn check(&mut self, clock: &Clock, sandbox: &Sandbox) -> io::Result<Option<ExitReason>> {
         let started = clock.now();
         if started < self.next_check {
@@ -54,12 +54,12 @@ impl DiskQuota {
         }
         let reason = self.find_exceeded_limit(sandbox)?;
         let now = clock.now();
-        let took = now.since(started);
-        self.next_check = now + CHECK_INTERVAL.max(Span(took.0.saturating_mul(PAUSE_FACTOR)));
+        let elapsed = now.since(started);
+        self.next_check = now + CHECK_INTERVAL.max(Span(elapsed.0.saturating_mul(PAUSE_FACTOR)));
         Ok(reason)
     }
 
-    /// Measures the sandbox of a run that has ended, if its bytes are limited.
+    /// Measures the sandbox after the run has ended, if the run has a disk space limit.
     pub fn check_final(&mut self, sandbox: &Sandbox) -> io::Result<Option<ExitReason>> {
         match self.bytes_max {
             Some(_) => self.find_exceeded_limit(sandbox),
@@ -67,16 +67,16 @@ impl DiskQuota {
         }
     }
 
-    /// Measures the sandbox, and returns the exit reason of a run that exceeds a limit.
+    /// Measures the sandbox. Returns an exit reason if a limit is exceeded.
     pub fn find_exceeded_limit(&mut self, sandbox: &Sandbox) -> io::Result<Option<ExitReason>> {
-        let used = self.measure(sandbox)?;
-        self.peak = self.peak.max(used.bytes);
+        let usage = self.measure(sandbox)?;
+        self.peak = self.peak.max(usage.bytes);
         let bytes_max = self.bytes_max.unwrap_or(u64::MAX);
         let limits = [
-            (Resource::Disk, used.bytes, bytes_max),
-            (Resource::Files, used.files, self.files_max),
+            (Resource::Disk, usage.bytes, bytes_max),
+            (Resource::Files, usage.files, self.files_max),
         ];
-        let exceeded = limits.into_iter().find(|(_, used, max)| used > max);
+        let exceeded = limits.into_iter().find(|(_, usage, max)| usage > max);
         Ok(
             exceeded.map(|(resource, measured, limit)| ExitReason::Exhausted {
                 resource,
@@ -89,7 +89,7 @@ impl DiskQuota {
     /// Measures the sandbox down to [`DEPTH_MAX`] levels. The task may change it meanwhile; files that vanish are not
     /// counted.
     fn measure(&self, sandbox: &Sandbox) -> io::Result<DiskUsage> {
-        let mut used = DiskUsage::default();
+        let mut usage = DiskUsage::default();
         let read = |fd, path| OpenDirectory::read(fd, path, self.files_max);
         let [top, temp] = sandbox.measured_dirs()?;
         let mut levels = vec![read(top, Some(Vec::new()))?, read(temp, None)?];
@@ -98,68 +98,69 @@ impl DiskQuota {
             let Some(level) = levels.last_mut() else {
                 break;
             };
-            if used.files > self.files_max {
+            if usage.files > self.files_max {
                 break;
             }
             let Some((name, kind)) = level.entries.pop() else {
                 levels.pop();
                 continue;
             };
-            used.files += 1;
+            usage.files += 1;
             let dir = level.fd.as_fd();
             let path = |end: &[u8]| Some([level.path.as_deref()?, name.to_bytes(), end].concat());
             if kind != FileType::Directory {
                 match rustix::fs::statat(dir, &name, AtFlags::SYMLINK_NOFOLLOW) {
-                    // This is the overlay's whiteout for a removed input. Renaming an input leaves
-                    // a whiteout and a copy.
-                    Ok(found) if kind_of(&found) == FileType::CharacterDevice => {
-                        used.removed +=
+                    // In an overlay sandbox, a character device (a whiteout) marks a removed input.
+                    // Credit the input's size, because renaming an input leaves both a whiteout and
+                    // a copy.
+                    Ok(stat) if kind_of(&stat) == FileType::CharacterDevice => {
+                        usage.removed +=
                             path(b"").map_or(0, |removed| sandbox.lower_bytes(&removed));
                     }
-                    Ok(found) => {
-                        // An input of an overlay is copied here when it is opened for writing.
-                        let copied = || Some(sandbox.lower_bytes(&path(b"")?));
-                        let input = self.inputs.get(&found.st_ino).copied().or_else(copied);
-                        used.add(&found, input.unwrap_or(0));
+                    Ok(stat) => {
+                        // Do not charge for an input's original size. This includes inputs that the
+                        // overlay copied up when they were opened for writing.
+                        let lower_layer_bytes = || Some(sandbox.lower_bytes(&path(b"")?));
+                        let input = self.inputs.get(&stat.st_ino).copied().or_else(lower_layer_bytes);
+                        usage.add(&stat, input.unwrap_or(0));
                     }
                     Err(Errno::NOENT | Errno::ACCESS) => {}
                     Err(error) => return Err(error.into()),
                 }
             } else if depth < DEPTH_MAX
-                && let Ok(below) = open(dir, &name).and_then(|fd| read(fd, path(b"/")))
+                && let Ok(subdirectory) = open(dir, &name).and_then(|fd| read(fd, path(b"/")))
             {
                 // Directories that the task made inaccessible are skipped, because they cannot
                 // grow.
-                levels.push(below);
+                levels.push(subdirectory);
             }
         }
-        used.bytes = used.bytes.saturating_sub(used.removed);
-        Ok(used)
+        usage.bytes = usage.bytes.saturating_sub(usage.removed);
+        Ok(usage)
     }
 }
 
-/// Measured disk usage.
 #[derive(Default)]
 struct DiskUsage {
     bytes: u64,
     files: u64,
-    /// The bytes of the inputs that are gone from an overlay.
+    /// The total size of the inputs that the task removed from an overlay sandbox.
     removed: u64,
     /// Hard-linked files that have been counted already.
     linked: BTreeSet<FileId>,
 }
 
 impl DiskUsage {
-    /// Adds a file, without the bytes that it had as an input.
-    fn add(&mut self, found: &Stat, input_bytes: u64) {
-        let file_id = file_id(found);
-        if found.st_nlink > 1 && !self.linked.insert(file_id) {
+    /// Adds a file's size minus `input_bytes`, its original size if it is an input.
+    fn add(&mut self, stat: &Stat, input_bytes: u64) {
+        let file_id = file_id(stat);
+        if stat.st_nlink > 1 && !self.linked.insert(file_id) {
             return;
         }
         // A sparse file is charged for its allocated blocks only.
-        let bytes = found.st_blocks as u64 * 512;
-        let free = input_bytes.next_multiple_of(BLOCK_BYTES);
-        self.bytes += bytes.saturating_sub(free);
+        let bytes = stat.st_blocks as u64 * 512;
+        let exempt_bytes = input_bytes.next_multiple_of(BLOCK_BYTES);
+        self.bytes += bytes.saturating_sub(exempt_bytes);
     }
 }
 
@@ -172,7 +173,7 @@ struct OpenDirectory {
 }
 
 impl OpenDirectory {
-    /// Reads the entries of a directory, at most one more than the limit.
+    /// Reads up to `files_max + 1` entries, which is enough to detect that the limit is exceeded.
     fn read(fd: OwnedFd, path: Option<Vec<u8>>, files_max: u64) -> io::Result<Self> {
         let mut buffer = [MaybeUninit::uninit(); remove_tree::BUFFER_BYTES];
         let mut entries = Vec::new();
@@ -189,12 +190,12 @@ fn open(dir: BorrowedFd<'_>, name: &std::ffi::CStr) -> io::Result<OwnedFd> {
     Ok(rustix::fs::openat(dir, name, flags, Mode::empty())?)
 }
 
-fn kind_of(found: &Stat) -> FileType {
-    FileType::from_raw_mode(found.st_mode)
+fn kind_of(stat: &Stat) -> FileType {
+    FileType::from_raw_mode(stat.st_mode)
 }
 
-fn file_id(found: &Stat) -> FileId {
-    (found.st_dev, found.st_ino)
+fn file_id(stat: &Stat) -> FileId {
+    (stat.st_dev, stat.st_ino)
 }
 
 /// The minimum time between two checks.

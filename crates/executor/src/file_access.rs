@@ -1,5 +1,9 @@
-//! Restricts the files that a task can access (P8). The restriction applies from the task's first
-//! instruction, and also to files that the supervisor opens for the task.
+//! Restricts the files that a task can access, so that it cannot read Muster's keys (guarantee P8).
+//! The restriction applies from the task's first instruction, and also to files that the supervisor
+//! process opens for the task.
+//!
+//! Normally a task may access everything except the hidden paths. A confined task
+//! (`Protection::Confined`) may access only an allowlist.
 
 mod landlock_rules;
 mod mounts;
@@ -18,17 +22,17 @@ use serde::{Deserialize, Serialize};
 pub struct FileAccess {
     /// The mechanism that enforces the restriction.
     pub protection: Protection,
-    /// Keys and state. They need not exist.
+    /// Key files and state directories to hide from tasks. The paths need not exist.
     pub hidden: Vec<OsString>,
-    /// A directory of links to the state and the keys of daemons, which are hidden too.
+    /// A directory with symbolic links to daemons' state and keys. The link targets are hidden too.
     pub state_links: Option<OsString>,
-    /// What confined tasks may read besides the system's directories.
+    /// The paths that confined tasks may read in addition to the system directories.
     pub readable: Vec<OsString>,
     /// The paths that confined tasks may write.
     pub writable: Vec<OsString>,
 }
 
-/// Returns whether this kernel offers a protection to this process.
+/// Returns whether the kernel lets this process use `protection`.
 pub fn is_available(protection: Protection) -> bool {
     match protection {
         Protection::None => true,
@@ -61,23 +65,23 @@ pub(super) enum Access {
 
 impl Restriction {
     /// Returns the restrictions of a process that starts in `directory`.
-    pub fn new(rules: &FileAccess, own: Vec<(PathBuf, Access)>, directory: PathBuf) -> Restriction {
+    pub fn new(rules: &FileAccess, always_allowed: Vec<(PathBuf, Access)>, directory: PathBuf) -> Restriction {
         let links = rules
             .state_links
             .iter()
             .filter_map(|dir| fs::read_dir(dir).ok())
             .flatten()
             .flatten();
-        let linked = links.map(|link| link.path()).filter(|dir| {
+        let link_targets = links.map(|link| link.path()).filter(|dir| {
             dir.is_file()
                 || ["identity.pem", "authority.key", "rclone.conf"]
                     .iter()
                     .any(|name| dir.join(name).exists())
         });
-        let hidden = rules.hidden.iter().map(PathBuf::from).chain(linked);
+        let hidden = rules.hidden.iter().map(PathBuf::from).chain(link_targets);
         let mut hidden: Vec<PathBuf> = hidden.filter_map(|path| path.canonicalize().ok()).collect();
         hidden.sort();
-        hidden.dedup_by(|below, above| below.starts_with(above));
+        hidden.dedup_by(|descendant, ancestor| descendant.starts_with(ancestor));
         let allowed: Vec<(&Path, Access)> = if rules.protection == Protection::Confined {
             let readable = SYSTEM
                 .iter()
@@ -103,13 +107,13 @@ impl Restriction {
             protection: rules.protection,
             hidden,
             allowed,
-            own,
+            own: always_allowed,
             directory,
         }
     }
 
-    /// Whether a task may also signal only its own processes, if the kernel supports this
-    /// restriction.
+    /// Returns whether the task should also be prevented from signalling processes other than its
+    /// own, on kernels that support this.
     pub fn scopes_signals(&self) -> bool {
         self.protection != Protection::Namespace
     }
@@ -119,23 +123,24 @@ impl Restriction {
         self.allows(&self.directory, Access::Read)
     }
 
-    /// Whether the process may get a file that the supervisor has opened.
+    /// Returns whether the process may inherit a file that the supervisor has opened.
     pub fn allows_file(&self, file: BorrowedFd<'_>, access: Access) -> bool {
-        // Pipes and sockets have no path.
+        // Allow pipes and sockets, which `/proc` shows without an absolute path.
         path_of(file).is_ok_and(|path| {
             path.is_relative() || !path.starts_with("/proc") && self.allows(&path, access)
         })
     }
 
-    fn allows(&self, path: &Path, wanted: Access) -> bool {
+    fn allows(&self, path: &Path, requested_access: Access) -> bool {
         let covers =
-            |(tree, access): &(PathBuf, Access)| path.starts_with(tree) && *access >= wanted;
+            |(tree, access): &(PathBuf, Access)| path.starts_with(tree) && *access >= requested_access;
         self.own.iter().any(covers)
             || self.allowed.iter().any(covers)
                 && !self.hidden.iter().any(|hidden| path.starts_with(hidden))
     }
 
-    /// Restricts this process, which has one thread, and changes to the directory.
+    /// Restricts the current process, which must be single-threaded, and enters its working
+    /// directory.
     pub fn apply(&self) -> io::Result<()> {
         match self.protection {
             Protection::None => {}
@@ -152,7 +157,7 @@ pub(super) fn path_of(file: BorrowedFd<'_>) -> io::Result<PathBuf> {
     fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
-/// What confined tasks may read.
+/// The system paths that confined tasks may read.
 const SYSTEM: [&str; 15] = [
     "/bin",
     "/etc",

@@ -1,7 +1,8 @@
-//! Starts the fork server and asks it for slot supervisors. This is the worker's side.
+//! The worker's handle to the fork server, a small helper process that forks one supervisor process
+//! per slot. Each supervisor runs its slot's tasks.
 //!
-//! Each request for a supervisor first restarts the fork server if it has died, and recreates any
-//! directories that were removed.
+//! If a supervisor fails to start, the handle recreates missing directories, restarts the fork
+//! server if it has died, and tries once more.
 
 use std::fs;
 use std::io::{self, IoSlice, Read};
@@ -31,21 +32,23 @@ use super::short_link::ShortLink;
 /// The directories and the confinement of a fork server.
 #[derive(Clone, Debug)]
 pub struct ForkServerConfig {
-    /// The worker's state directory. It exists and the caller has locked it. Slots are created in its subdirectory
-    /// `slots`.
+    /// The worker's state directory, which the caller must have created and locked. Slots are
+    /// created in its subdirectory `slots`.
     pub state_dir: PathBuf,
-    /// The content store. It exists, on the same file system if inputs are to be linked.
+    /// The content store's directory, which must exist. Inputs can be hard-linked only if it is on
+    /// the same file system as `state_dir`.
     pub store_dir: PathBuf,
     /// A directory for copies of the latest results.
     pub results_dir: Option<PathBuf>,
     /// A directory for copies of the sandboxes of failed tasks.
     pub kept_dir: Option<PathBuf>,
-    /// The best confinement that may be tried, usually [`Confinement::MountNamespace`].
+    /// The strongest confinement to try, usually [`Confinement::MountNamespace`].
     pub confinement: Confinement,
     /// Whether [`Confinement::UserNamespace`] may be tried. In a user namespace, setuid programs do
     /// not work, and other users' files appear to belong to the user `nobody`.
     pub user_namespace: bool,
-    /// The size of the worker's cache, which also limits the total size of unused unpacked trees.
+    /// The size of the worker's cache. It also limits the total size of the unpacked input
+    /// directories that no task is using.
     pub cache_bytes_max: u64,
 }
 
@@ -73,19 +76,20 @@ struct RunningServer {
     process: ServerProcess,
     /// The number of times that the fork server has been restarted.
     generation: u32,
-    /// A short path of the slots' directory.
+    /// A symbolic link that gives the `slots` directory a short path.
     slots_link: ShortLink,
 }
 
 /// The connection to a slot supervisor: a stream socket that carries [`super::ToSupervisor`] and
 /// [`FromSupervisor::Finished`]. Closing it kills the supervisor and the processes of its task.
 ///
-/// The worker must read while it writes, because a supervisor that cannot send a result takes no requests.
+/// The worker must keep reading while it writes, because a supervisor that is blocked sending a
+/// result stops reading requests.
 #[derive(Debug)]
 pub struct SupervisorLink {
     /// The socket, in blocking mode.
     pub stream: UnixStream,
-    /// The confinement of the processes of tasks.
+    /// How the supervisor confines task processes.
     pub confinement: Confinement,
     /// The generation of the fork server that started the supervisor.
     pub server: u32,
@@ -96,8 +100,8 @@ impl ForkServer {
     /// in the state directory are removed first.
     ///
     /// # Errors
-    /// Fails if the left-overs cannot be removed, a path is not UTF-8, or the program cannot be
-    /// started.
+    /// Fails if old slot directories cannot be removed, a path is not UTF-8, or the program cannot
+    /// be started.
     pub fn start(program: Command, config: ForkServerConfig) -> io::Result<Self> {
         control_group::tidy();
         let slots = config.state_dir.join("slots");
@@ -125,7 +129,8 @@ impl ForkServer {
         })
     }
 
-    /// Reads what the task in a slot has written to `source`, from byte `from` on. Returns the offset and the bytes.
+    /// Reads what the task in a slot has written to `source`, starting at byte offset `from`.
+    /// Returns the offset and the bytes.
     ///
     /// # Errors
     /// Fails if there is no such file, or it cannot be read.
@@ -142,8 +147,8 @@ impl ForkServer {
     /// Starts a slot's supervisor and waits until it is ready, which takes a few hundred
     /// microseconds.
     ///
-    /// Any earlier supervisor of the slot, and all its processes, are dead by then. A failed start
-    /// is retried once after a repair.
+    /// Any earlier supervisor of the slot is killed first, with all its processes. A failed start
+    /// is retried once, after restoring the directories and the fork server.
     ///
     /// # Errors
     /// Fails if this host cannot run tasks at present.
@@ -152,37 +157,39 @@ impl ForkServer {
         slot: u32,
         namespace: UserNamespace,
     ) -> io::Result<SupervisorLink> {
-        let server = self.lock_running().generation;
+        let generation = self.lock_running().generation;
         self.try_start_supervisor(slot, namespace).or_else(|error| {
             tracing::warn!(slot, %error, "a slot supervisor cannot be started; repairing");
-            self.repair(server)?;
+            self.repair(generation)?;
             self.try_start_supervisor(slot, namespace)
         })
     }
 
-    /// Checks whether this host, and not a task, is to blame for the death of a supervisor that `server` has started.
+    /// Checks whether a supervisor died because of a host problem rather than because of its task.
+    /// `generation` identifies the fork server that started the supervisor.
     ///
     /// # Errors
     /// Fails if the host is to blame: the fork server has died too, or a small file cannot be
     /// written.
-    pub fn check_host(&self, server: u32) -> io::Result<()> {
+    pub fn check_host(&self, generation: u32) -> io::Result<()> {
         let running = self.lock_running();
-        if running.generation != server || running.has_died(SERVER_EXIT_TIMEOUT) {
+        if running.generation != generation || running.has_died(SERVER_EXIT_TIMEOUT) {
             return Err(io::Error::other("the fork server has died"));
         }
         drop(running);
         let probe = self.config.state_dir.join("slots").join("probe");
-        let written =
+        let write_result =
             muster_store::publish::write_file(&probe, muster_store::Durability::Unsynced, |file| {
                 io::Write::write_all(file, &[0; PROBE_BYTES])
             });
         // If the removal fails, the next probe overwrites the file.
         let _ = fs::remove_file(&probe);
-        written
+        write_result
     }
 
-    /// Creates missing directories, and starts another fork server if `server` has died.
-    fn repair(&self, server: u32) -> io::Result<()> {
+    /// Recreates missing directories, and restarts the fork server if it has died and has not been
+    /// restarted since `generation`.
+    fn repair(&self, generation: u32) -> io::Result<()> {
         let slots = self.config.state_dir.join("slots");
         create_directory(&slots)?;
         if let Some(dir) = &self.config.results_dir {
@@ -192,7 +199,7 @@ impl ForkServer {
         if !running.slots_link.is_valid() {
             running.slots_link = ShortLink::create(&slots);
         }
-        if running.generation == server && running.has_died(SERVER_EXIT_TIMEOUT) {
+        if running.generation == generation && running.has_died(SERVER_EXIT_TIMEOUT) {
             running.process = self.starter.start()?;
             running.generation += 1;
             tracing::warn!("the fork server died and was restarted");
@@ -206,14 +213,16 @@ impl ForkServer {
         namespace: UserNamespace,
     ) -> io::Result<SupervisorLink> {
         let (local, remote) = socket_pair(SocketType::STREAM)?;
-        let server = self.send_request(slot, namespace, &remote)?;
-        // If the worker kept this end open, the death of fork server and supervisor would not close the socket.
+        let generation = self.send_request(slot, namespace, &remote)?;
+        // Close our copy of the supervisor's end, so that the read below sees end-of-file if the
+        // fork server and the supervisor die.
         drop(remote);
         let mut stream = UnixStream::from(local);
         let mut decoder = Decoder::default();
         let mut byte = [0];
         loop {
-            // Reads one byte at a time, so that nothing behind the first message is lost. That message has two bytes.
+            // Read one byte at a time, to avoid consuming anything after the first message. This is
+            // cheap, because `Ready` is only two bytes long.
             if stream.read(&mut byte)? == 0 {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
@@ -224,7 +233,7 @@ impl ForkServer {
                     return Ok(SupervisorLink {
                         stream,
                         confinement,
-                        server,
+                        server: generation,
                     });
                 }
                 Some(FromSupervisor::Refused(reason)) => return Err(io::Error::other(reason)),
@@ -292,7 +301,8 @@ fn optional_path(path: Option<&Path>) -> io::Result<String> {
 }
 
 impl RunningServer {
-    /// Returns whether the process has died, or does so within `timeout`. A dying process closes its sockets one by one.
+    /// Returns whether the process has died or dies within `timeout`. The wait is needed because a
+    /// dying process closes its sockets one by one.
     fn has_died(&self, timeout: Timespec) -> bool {
         let mut link = [PollFd::new(self.process.link(), PollFlags::RDHUP)];
         poll(&mut link, Some(&timeout)).is_ok_and(|ready| ready > 0)

@@ -1,5 +1,6 @@
-//! The fork server: a small process that starts slot supervisors and finds out which confinement
-//! the system allows.
+//! The fork server's main loop. The fork server is a small helper process of the worker. It forks
+//! one supervisor process per slot to run tasks, and probes which kind of namespace (the
+//! confinement) the system allows for supervisors.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,21 +24,21 @@ use super::process_tree;
 use super::slot_supervisor;
 use super::sys::{self, Fork, Reaped, StandardStream, WaitMode};
 
-/// Asks the fork server for a slot supervisor. The supervisor's end of a stream socket is the ancillary message.
+/// A request for a slot supervisor. The supervisor's end of a stream socket is attached as
+/// ancillary data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StartSupervisor {
-    /// The slot. An earlier supervisor of the slot is killed first, with all its processes.
+    /// The slot's index. An earlier supervisor of the slot is killed first, with all its processes.
     pub slot: u32,
     pub slot_dir: String,
     /// A short path to the slot's temporary directory.
     pub temp_path: String,
-    /// The content store.
     pub store_dir: String,
     /// The directory for copies of the latest results; empty for none.
     pub results_dir: String,
     /// The directory for copies of failed tasks' sandboxes; empty for none.
     pub kept_dir: String,
-    /// The best confinement that may be tried.
+    /// The strongest confinement to try.
     pub confinement: Confinement,
     /// Whether a user namespace may be tried.
     pub user_namespace: bool,
@@ -49,9 +50,10 @@ pub(super) struct StartSupervisor {
 /// fields.
 pub(super) const REQUEST_BYTES_MAX: usize = 21_000;
 
-/// Runs the fork server for the worker at the other end of standard input, until that socket is closed.
+/// Runs the fork server. Standard input must be a socket connected to the worker. The process exits
+/// when that socket is closed.
 ///
-/// A program that starts itself with [`super::ForkServer::start`] calls this before it starts any thread.
+/// The program launched by [`super::ForkServer::start`] must call this before it starts any thread.
 pub fn run_fork_server() -> ! {
     let code = match ForkServerLoop::new().and_then(ForkServerLoop::serve) {
         Ok(()) => 0,
@@ -71,8 +73,8 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    /// Sends SIGKILL to the processes of the task, then to the supervisor. In this order the
-    /// supervisor can finish the work if the fork server is killed meanwhile.
+    /// Sends SIGKILL to the task's processes, then to the supervisor. With this order, the
+    /// supervisor can finish the cleanup if the fork server itself is killed halfway through.
     fn kill(&self) {
         // Stop the supervisor first, so that it neither records the task as failed nor starts the
         // next task. It may have exited already. The fork server inherits any processes missed
@@ -85,23 +87,26 @@ impl Supervisor {
 
 struct ForkServerLoop {
     worker: OwnedFd,
-    /// The write end of a pipe that nothing is written to. Its closing tells supervisors that the fork server has
-    /// died.
+    /// The write end of a pipe that is never written to. Supervisors detect the fork server's death
+    /// when the pipe closes.
     _alive_writer: OwnedFd,
     alive_reader: OwnedFd,
     supervisors: BTreeMap<u32, Supervisor>,
     relay: Option<SuspensionRelay>,
-    /// In a new user namespace, this and `gid` cannot be read before they are mapped.
+    /// `uid` and `gid` are read in advance, because a process in a new user namespace cannot read
+    /// them until they are mapped.
     uid: u32,
     gid: u32,
-    /// The cached best confinement of this system, indexed by whether a user namespace is allowed.
+    /// Caches the strongest confinement that works on this system, indexed by whether a user
+    /// namespace is allowed.
     available: [Option<Confinement>; 2],
 }
 
 impl ForkServerLoop {
     fn new() -> io::Result<Self> {
-        // This process survives the worker in order to kill its tasks. It notices the worker's death
-        // by the closed socket. The signal continues it if it is stopped.
+        // This process must outlive the worker to kill its tasks, which it does when the socket
+        // closes. Request SIGCONT on the worker's death, in case this process is stopped at that
+        // moment.
         rustix::process::set_parent_process_death_signal(Some(Signal::CONT))?;
         sys::ensure_own_proc()?;
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
@@ -142,7 +147,7 @@ impl ForkServerLoop {
             );
             match poll(&mut fds, None) {
                 Err(Errno::INTR) => continue,
-                polled => polled?,
+                result => result?,
             };
             let ready: Vec<bool> = fds.iter().map(|fd| !fd.revents().is_empty()).collect();
             if let Some(relay) = &self.relay {
@@ -177,7 +182,7 @@ impl ForkServerLoop {
         self.kill_orphans()
     }
 
-    /// Kills and reaps all descendants that are not supervisors or below one.
+    /// Kills and reaps all descendants that no longer belong to a supervisor.
     fn kill_orphans(&self) -> io::Result<()> {
         loop {
             let mut orphans = process_tree::list_children()?;
@@ -204,16 +209,18 @@ impl ForkServerLoop {
     fn start_supervisor(&mut self, request: &StartSupervisor, link: UnixStream) -> io::Result<()> {
         self.kill_supervisor(request.slot)?;
         let confinement = self.choose_confinement(request);
-        // The supervisor keeps the other end open as long as it lives. Kernels before 5.3 have no `pidfd_open`.
-        let (exit, alive) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
-        // SAFETY: this process has no other thread, or in tests one that waits for this one; the child never returns.
+        // Kernels before 5.3 have no `pidfd_open`, so prepare a pipe as a fallback for detecting
+        // the supervisor's exit. The supervisor holds the write end open as long as it lives.
+        let (exit, exit_pipe_writer) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
+        // SAFETY: this process is single-threaded, except in tests, where the only other thread is
+        // waiting for this one. The child never returns.
         match unsafe { sys::fork_process(confinement) } {
             Ok(Fork::Parent(pid)) => {
                 let exit = pidfd_open(pid, PidfdFlags::empty()).unwrap_or(exit);
                 self.supervisors
                     .insert(request.slot, Supervisor { pid, exit });
             }
-            Ok(Fork::Child) => self.run_supervisor(request, confinement, &link, &alive),
+            Ok(Fork::Child) => self.run_supervisor(request, confinement, &link, &exit_pipe_writer),
             Err(error) => send_refusal(
                 &link,
                 &format!("a slot supervisor cannot be started: {error}"),
@@ -228,12 +235,12 @@ impl ForkServerLoop {
         request: &StartSupervisor,
         confinement: Confinement,
         link: &UnixStream,
-        alive: &OwnedFd,
+        exit_pipe_writer: &OwnedFd,
     ) -> ! {
         let result = catch_unwind(AssertUnwindSafe(|| {
             // SAFETY: the owners of the other descriptors are in frames that are never returned to.
             unsafe {
-                sys::close_all_except(&[link.as_fd(), self.alive_reader.as_fd(), alive.as_fd()])?
+                sys::close_all_except(&[link.as_fd(), self.alive_reader.as_fd(), exit_pipe_writer.as_fd()])?
             };
             if confinement == Confinement::UserNamespace {
                 sys::map_user(self.uid, self.gid)?;
@@ -256,16 +263,16 @@ impl ForkServerLoop {
         }
     }
 
-    /// Returns the best confinement that works and may be tried.
+    /// Returns the strongest confinement that the request allows and the system supports.
     fn choose_confinement(&mut self, request: &StartSupervisor) -> Confinement {
-        let may_be_tried = |confinement: &Confinement| {
+        let is_allowed = |confinement: &Confinement| {
             *confinement >= request.confinement
                 && (request.user_namespace || *confinement != Confinement::UserNamespace)
         };
         *self.available[usize::from(request.user_namespace)].get_or_insert_with(|| {
             [Confinement::MountNamespace, Confinement::UserNamespace]
                 .into_iter()
-                .filter(may_be_tried)
+                .filter(is_allowed)
                 .find(|&confinement| is_available(confinement, self.uid, self.gid))
                 .unwrap_or(Confinement::Subreaper)
         })
@@ -283,7 +290,7 @@ impl ForkServerLoop {
     }
 }
 
-/// Tries `confinement` on a process that does nothing else.
+/// Returns whether `confinement` works, by trying it in a short-lived child.
 fn is_available(confinement: Confinement, uid: u32, gid: u32) -> bool {
     // SAFETY: as in `start_supervisor`; the child exits at once.
     match unsafe { sys::fork_process(confinement) } {
@@ -303,7 +310,7 @@ fn is_available(confinement: Confinement, uid: u32, gid: u32) -> bool {
 fn send_refusal(mut link: &UnixStream, reason: &str) {
     let mut frame = Vec::new();
     encode(&FromSupervisor::Refused(reason.to_owned()), &mut frame);
-    // If the worker is gone, nothing reads this.
+    // Ignore errors, because the worker may already have exited.
     let _ = link.write_all(&frame);
 }
 

@@ -31,20 +31,18 @@ pub(super) struct FunctionServer {
     call: u32,
     /// The unsent bytes of the last call.
     unsent: Vec<u8>,
-    /// The answer, as far as it has been received.
+    /// A buffer for the answer, of which `answer_read` bytes have been received.
     answer: [u8; ANSWER_BYTES],
     answer_read: usize,
     /// The CPU time that the server had used before the call.
     cpu_time_before: Span,
 }
 
-/// The state of a call.
 pub(super) enum CallState {
     /// The server has not answered yet.
     Pending,
-    /// The server has answered.
     Answered {
-        /// Takes the place of an exit code.
+        /// The call's exit code.
         code: i32,
         /// Whether the server accepts another call.
         is_reusable: bool,
@@ -58,26 +56,26 @@ pub(super) enum CallState {
 }
 
 impl FunctionServer {
-    /// Starts the server of `run`, without a call.
+    /// Starts the server process for `run`. No call is sent yet.
     pub fn start(
         starter: &mut ProgramStarter,
         run: &RunSpec,
         place: &WorkPlace<'_>,
     ) -> Result<Self, ExitReason> {
-        let system =
+        let to_exit_reason =
             |error: io::Error| ExitReason::CannotStart(error.raw_os_error().unwrap_or(libc::EIO));
-        let (ours, theirs) = UnixStream::pair().map_err(system)?;
-        ours.set_nonblocking(true).map_err(system)?;
-        let input = io::stdin().as_fd().try_clone_to_owned().map_err(system)?;
-        sys::redirect(StandardStream::In, theirs.as_fd()).map_err(system)?;
-        let started = starter.start(run, place);
-        sys::redirect(StandardStream::In, input.as_fd()).map_err(system)?;
+        let (ours, theirs) = UnixStream::pair().map_err(to_exit_reason)?;
+        ours.set_nonblocking(true).map_err(to_exit_reason)?;
+        let saved_stdin = io::stdin().as_fd().try_clone_to_owned().map_err(to_exit_reason)?;
+        sys::redirect(StandardStream::In, theirs.as_fd()).map_err(to_exit_reason)?;
+        let start_result = starter.start(run, place);
+        sys::redirect(StandardStream::In, saved_stdin.as_fd()).map_err(to_exit_reason)?;
         Ok(Self {
-            pid: started?,
+            pid: start_result?,
             link: ours,
             shared: Arc::clone(&run.shared),
             argv: run.argv.clone(),
-            software: run.software.as_ref().map(|input| input.file.digest),
+            software: run.software.as_ref().map(|saved_stdin| saved_stdin.file.digest),
             environment: [run.environment.clone(), run.user_environment.clone()],
             call: 0,
             unsent: Vec::new(),
@@ -91,17 +89,18 @@ impl FunctionServer {
         self.pid
     }
 
-    /// Returns whether this is the server that `run` calls.
+    /// Returns whether `run` is a call with the same command, environment and software as this
+    /// server.
     pub fn can_handle(&self, run: &RunSpec) -> bool {
-        let is_shared = || Arc::ptr_eq(&run.shared, &self.shared) || run.shared == self.shared;
+        let has_same_spec = || Arc::ptr_eq(&run.shared, &self.shared) || run.shared == self.shared;
         run.call.is_some()
             && run.argv == self.argv
             && [&run.environment, &run.user_environment] == self.environment.each_ref()
-            && run.software.as_ref().map(|input| input.file.digest) == self.software
-            && is_shared()
+            && run.software.as_ref().map(|saved_stdin| saved_stdin.file.digest) == self.software
+            && has_same_spec()
     }
 
-    /// Queues a call with these arguments. The previous call has been answered.
+    /// Queues a call with these arguments. The previous call must have been answered.
     pub fn send_call(&mut self, argv: &Argv) {
         let text = argv.as_str().as_bytes();
         self.call = self.call.wrapping_add(1);
@@ -109,7 +108,8 @@ impl FunctionServer {
         self.cpu_time_before = sys::cpu_time(self.pid);
         self.unsent.clear();
         self.unsent.extend(self.call.to_le_bytes());
-        // The size limit of arguments is far below `u32::MAX`.
+        // The cast cannot truncate, because arguments are limited to far less than `u32::MAX`
+        // bytes.
         self.unsent.extend((text.len() as u32).to_le_bytes());
         self.unsent.extend(text);
     }
@@ -134,7 +134,7 @@ impl FunctionServer {
         }
     }
 
-    /// Returns whether the answer is complete.
+    /// Sends the queued bytes and reads the answer. Returns whether the answer is complete.
     fn transfer(&mut self) -> io::Result<bool> {
         while !self.unsent.is_empty() {
             match self.link.write(&self.unsent) {
@@ -156,23 +156,25 @@ impl FunctionServer {
         if self.answer == REFUSAL {
             return CallState::Refused;
         }
-        let [a, b, c, d, code @ .., stays] = self.answer;
+        let [a, b, c, d, code @ .., reusable_flag] = self.answer;
         if u32::from_le_bytes([a, b, c, d]) != self.call || !self.unsent.is_empty() {
             return CallState::Failed;
         }
         CallState::Answered {
             code: i32::from_le_bytes(code),
-            is_reusable: stays == 1,
+            is_reusable: reusable_flag == 1,
             cpu_time: Span(sys::cpu_time(self.pid).0 - self.cpu_time_before.0),
         }
     }
 }
 
-/// Bytes of an answer: the number of the call, an exit code, and 1 if the server stays.
+/// The length of an answer: a 4-byte call number, a 4-byte exit code, and a byte that is 1 if the
+/// server accepts another call.
 const ANSWER_BYTES: usize = 9;
-/// The answer of a server that cannot run any call on its host. It need not read a call first.
+/// The answer that a server sends if it cannot run any call on this host. It may be sent before the
+/// server has read a call.
 const REFUSAL: [u8; ANSWER_BYTES] = [0, 0, 0, 0, 0, 0, 0, 0, 2];
 
-/// The exit code of a call whose server exited, or closed its socket, without an answer and without an exit code of
-/// its own: `EX_SOFTWARE` of `sysexits.h`.
+/// The exit code reported for a call if the server exits or closes its socket without answering,
+/// and gives no exit code of its own. This is `EX_SOFTWARE` from `sysexits.h`.
 pub(super) const EXIT_CODE_UNANSWERED: i32 = 70;

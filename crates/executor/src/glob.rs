@@ -1,4 +1,4 @@
-//! Glob patterns in the names of outputs. [`PathPattern`] matches paths, with
+//! Glob patterns in output names. [`PathPattern`] matches whole paths, using
 //! [`muster_proto::text::glob`] for each component.
 
 mod excluded_paths;
@@ -10,11 +10,12 @@ pub use path_pattern::{PathPattern, SEARCH_STEPS_MAX, SearchError};
 use muster_proto::RelPath;
 use muster_proto::task::{OutputFile, OutputNeed};
 
-/// Returns the `OutputNeed` with which a client declares an output pattern, which may match
-/// nothing.
+/// Returns the `OutputNeed` that a client sends for an output pattern. Patterns are optional, which
+/// means that they may match nothing.
 ///
-/// Workers of earlier releases match only the last component. They would drop the files of an
-/// optional `out/*/stats` and report success. Declared as `Present`, it makes the task fail there.
+/// A pattern with a wildcard directory, such as `out/*/stats`, is nevertheless sent as `Present`.
+/// Older workers expand wildcards only in the last component, so with `Optional` they would
+/// silently drop the files. With `Present`, they fail the task instead.
 pub fn declared_need(pattern: &str) -> OutputNeed {
     if has_wildcard_directory(pattern) {
         OutputNeed::Present
@@ -23,7 +24,8 @@ pub fn declared_need(pattern: &str) -> OutputNeed {
     }
 }
 
-/// Returns the need that a declaration stands for; the inverse of [`declared_need`].
+/// Returns the `OutputNeed` that the worker applies to an output, undoing the compatibility
+/// encoding in [`declared_need`].
 pub(super) fn effective_need(output: &OutputFile) -> OutputNeed {
     if output.need == OutputNeed::Present && has_wildcard_directory(output.name.as_str()) {
         OutputNeed::Optional
@@ -38,8 +40,9 @@ pub fn has_wildcard_directory(name: &str) -> bool {
         .is_some_and(|(directory, _)| is_pattern(directory))
 }
 
-/// Returns the name whose parent directories are created for an output: it ends at the first `*`
-/// or `?` of a pattern. Brackets are common in real names, so `run[1]` is created.
+/// Returns the path whose parent directories are created before the task starts. A pattern is cut
+/// off after its first `*` or `?`. Brackets do not cut it off, because they are common in real
+/// directory names such as `run[1]`.
 pub(super) fn name_to_prepare(output: &OutputFile) -> RelPath {
     let name = output.name.as_str();
     name.find(['*', '?'])

@@ -1,7 +1,9 @@
-//! Tasks that run in the user's own directory instead of a sandbox.
+//! Support for in-place tasks, which run in the user's own directory instead of a sandbox.
 //!
-//! On another host, the same path may be a different directory or may not exist. The user's command
-//! therefore creates a marker: a private directory on the same file system, which tasks do not see.
+//! On the worker's host, the same path may be a different directory or may not exist. The
+//! submitting `muster` command therefore creates a marker: a private directory on the same file
+//! system, out of the tasks' sight. A worker that finds the marker knows that it shares the user's
+//! file system.
 
 pub(super) mod claim;
 
@@ -27,7 +29,8 @@ impl UserDirectory {
     /// Returns whether the directory's disk or quota is full.
     pub fn is_full(&self) -> bool {
         muster_store::FileSystem::of(&self.dir).is_ok_and(|file_system| {
-            // On a file server the probe file is visible, so hide it from tasks in the marker.
+            // The check writes a probe file. On a network file system that file is visible, so
+            // write it in the marker, where tasks do not see it.
             file_system
                 .find_lack_of_space(if file_system.is_remote() {
                     &self.marker
@@ -40,15 +43,15 @@ impl UserDirectory {
 
     /// Opens the directory. Returns `None` if its path is missing on this host, or is a different
     /// directory.
-    pub fn open(place: &InPlace) -> Option<Self> {
+    pub fn open(spec: &InPlace) -> Option<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let open = |path: &str, more| {
+        let open = |path: &str, extra_flags| {
             let path = os_text::decode(path);
-            rustix::fs::openat(CWD, &*path, flags | more, Mode::empty()).ok()
+            rustix::fs::openat(CWD, &*path, flags | extra_flags, Mode::empty()).ok()
         };
-        let dir = open(&place.directory, OFlags::empty())?;
-        let marker = open(&place.marker, OFlags::NOFOLLOW)?;
-        let (found, proof) = (
+        let dir = open(&spec.directory, OFlags::empty())?;
+        let marker = open(&spec.marker, OFlags::NOFOLLOW)?;
+        let (dir_stat, marker_stat) = (
             rustix::fs::fstat(&dir).ok()?,
             rustix::fs::fstat(&marker).ok()?,
         );
@@ -61,13 +64,13 @@ impl UserDirectory {
 }
 
 /// Returns this host's hard resource limits that are lower than the user's.
-pub(super) fn lower_limits(place: &InPlace) -> Vec<LowerLimit> {
+pub(super) fn lower_limits(spec: &InPlace) -> Vec<LowerLimit> {
     if rustix::process::geteuid().is_root() {
         return Vec::new();
     }
-    let lower = place.limits.iter().filter_map(|(number, _, wanted)| {
+    let lower = spec.limits.iter().filter_map(|(number, _, user_limit)| {
         let (resource, kind) = LIMITS.get(usize::from(*number)).cloned().flatten()?;
-        let value = getrlimit(resource).maximum.filter(|here| here < wanted)?;
+        let value = getrlimit(resource).maximum.filter(|host_limit| host_limit < user_limit)?;
         Some(LowerLimit { kind, value })
     });
     lower.collect()
@@ -87,8 +90,8 @@ const LIMITS: [Option<(Resource, ProcessLimit)>; 10] = [
     Some((Resource::As, ProcessLimit::AddressSpaceBytes)),
 ];
 
-/// The stamps of a run's declared outputs before it starts. An in-place run's outputs are only
-/// checked, not collected.
+/// The file metadata of a run's declared outputs before it starts, for detecting which outputs the
+/// run writes. An in-place run's outputs are only checked, not collected.
 pub(super) struct OutputStamps(Vec<Option<FileStamp>>);
 
 impl OutputStamps {
@@ -122,9 +125,10 @@ impl OutputStamps {
                 let reason = match stamp(dir, output) {
                     None if has_match(dir, output) => return None,
                     None => MissingReason::Absent,
-                    // A program that overwrites the files of a directory does not change the directory.
+                    // Accept any existing directory, because overwriting the files in it does not
+                    // change its own metadata.
                     Some(_) if is_directory(dir, output) => return None,
-                    now if now == *before && output.need == OutputNeed::Required => {
+                    current_stamp if current_stamp == *before && output.need == OutputNeed::Required => {
                         MissingReason::Unchanged
                     }
                     Some(_) => return None,
@@ -139,16 +143,16 @@ impl OutputStamps {
 }
 
 fn stamp(dir: BorrowedFd<'_>, output: &OutputFile) -> Option<FileStamp> {
-    let found = rustix::fs::statat(dir, &*output.name.as_bytes(), AtFlags::empty());
-    found.ok().map(|found| FileStamp::of(&found))
+    let stat = rustix::fs::statat(dir, &*output.name.as_bytes(), AtFlags::empty());
+    stat.ok().map(|stat| FileStamp::of(&stat))
 }
 
 fn is_directory(dir: BorrowedFd<'_>, output: &OutputFile) -> bool {
-    let found = rustix::fs::statat(dir, &*output.name.as_bytes(), AtFlags::empty());
-    found.is_ok_and(|found| rustix::fs::FileType::from_raw_mode(found.st_mode).is_dir())
+    let stat = rustix::fs::statat(dir, &*output.name.as_bytes(), AtFlags::empty());
+    stat.is_ok_and(|stat| rustix::fs::FileType::from_raw_mode(stat.st_mode).is_dir())
 }
 
-/// Returns whether an entry matches the pattern of an output.
+/// Returns whether `output` is a pattern that matches at least one entry.
 fn has_match(dir: BorrowedFd<'_>, output: &OutputFile) -> bool {
     let name = output.name.as_str();
     let (parent, pattern) = name.rsplit_once('/').unwrap_or((".", name));
@@ -157,12 +161,12 @@ fn has_match(dir: BorrowedFd<'_>, output: &OutputFile) -> bool {
     let mut is_found = false;
     let mut buffer = [std::mem::MaybeUninit::uninit(); 4 << 10];
     if let (true, Ok(parent)) = (glob::is_pattern(pattern), parent) {
-        let read = remove_tree::read_entries(parent.as_fd(), &mut buffer, |entry, _| {
+        let result = remove_tree::read_entries(parent.as_fd(), &mut buffer, |entry, _| {
             let text = os_text::encode_except(entry.to_bytes(), glob::is_special);
             is_found = muster_proto::text::glob::matches_file_name(pattern, &text);
             !is_found
         });
-        is_found &= read.is_ok();
+        is_found &= result.is_ok();
     }
     is_found
 }

@@ -20,14 +20,14 @@ use super::place_inputs::{
     create_parents, path_of, set_attributes, staging_failure, unpack_archive, usage_of,
 };
 
-/// The inputs of a run at and below one name.
+/// The archives and separate files that make up the input directory `name`.
 pub(super) struct InputTree<'a> {
     pub name: &'a RelPath,
     archives: Vec<&'a InputFile>,
     files: Vec<&'a InputFile>,
 }
 
-/// The way in which a tree gets its large files.
+/// How large files are placed in a tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LargeFiles {
     /// Large files are copied, because tasks write to the tree itself.
@@ -38,7 +38,8 @@ pub(super) enum LargeFiles {
 }
 
 impl<'a> InputTree<'a> {
-    /// Returns the directories of a run that are large, and in which no other archive is unpacked.
+    /// Returns the run's input directories that are worth caching: those that are large and do not
+    /// overlap with another archive or with another task's output.
     pub fn find_all(run: &'a RunSpec) -> Vec<Self> {
         let mut archives: BTreeMap<&RelPath, Vec<&InputFile>> = BTreeMap::new();
         for input in run
@@ -48,18 +49,18 @@ impl<'a> InputTree<'a> {
         {
             archives.entry(&input.name).or_default().push(input);
         }
-        let has_overlay = run.made_inputs.iter().any(|made| made.overlay.is_some());
+        let has_overlay = run.made_inputs.iter().any(|made_input| made_input.overlay.is_some());
         if has_overlay || archives.keys().any(|name| name.as_str() == HERE) {
             return Vec::new();
         }
-        let is_alone = |name: &RelPath| {
+        let has_no_overlap = |name: &RelPath| {
             let others = archives.keys().copied().filter(|other| *other != name);
-            let mut others = others.chain(run.made_inputs.iter().map(|made| &made.name));
+            let mut others = others.chain(run.made_inputs.iter().map(|made_input| &made_input.name));
             others.all(|other| other.below(name).is_none() && name.below(other).is_none())
         };
-        let large = (archives.iter())
-            .filter(|(name, parts)| bytes_of(parts) >= PACKED_BYTES_MIN && is_alone(name));
-        let trees = large.map(|(name, parts)| {
+        let large_directories = (archives.iter())
+            .filter(|(name, parts)| bytes_of(parts) >= PACKED_BYTES_MIN && has_no_overlap(name));
+        let trees = large_directories.map(|(name, parts)| {
             let files = (run.inputs.iter()).filter(|input| {
                 input.kind != InputKind::Archive && input.name.below(name).is_some()
             });
@@ -82,45 +83,47 @@ impl<'a> InputTree<'a> {
         bytes_of(&self.archives).saturating_add(bytes_of(&self.files))
     }
 
-    /// Returns a digest of the tree's parts and of its destination `place`.
-    pub fn digest(&self, place: &RelPath) -> Digest {
-        let parts = (place, &self.archives, &self.files);
+    /// Returns a digest of the tree's parts and of its destination `destination`.
+    pub fn digest(&self, destination: &RelPath) -> Digest {
+        let parts = (destination, &self.archives, &self.files);
         let encoded = postcard::to_stdvec(&parts).expect("inputs can be encoded");
         Digest(*blake3::hash(&encoded).as_bytes())
     }
 
-    /// Creates the tree under the name `place` in `dir`. Returns the names of all its entries.
+    /// Creates the tree under the name `destination` in `dir`. Returns the names of all its entries.
     pub fn build(
         &self,
         store: &ContentStore,
         run: &RunSpec,
         dir: BorrowedFd<'_>,
-        place: &RelPath,
+        destination: &RelPath,
         large_files: LargeFiles,
     ) -> Result<Vec<RelPath>, ExitReason> {
-        let mut names = vec![place.clone()];
-        // Files come first: archives may contain links, through which nothing may be placed.
+        let mut names = vec![destination.clone()];
+        // Place files before unpacking archives, so that no file is written through a symbolic link
+        // from an archive.
         for input in &self.files {
-            let name = input.name.moved(self.name, place);
+            let name = input.name.moved(self.name, destination);
             let name = name.ok_or_else(|| io::ErrorKind::InvalidFilename.into());
-            let placed = name.and_then(|name| {
+            let result = name.and_then(|name| {
                 create_parents(dir, &name)?;
                 place_file(store, input, dir, &name, large_files)?;
                 Ok(name)
             });
-            names.push(placed.map_err(|error| staging_failure(&input.name, &error))?);
+            names.push(result.map_err(|error| staging_failure(&input.name, &error))?);
         }
         let mut directories = Vec::new();
-        let moved = |input: &InputFile| InputFile {
-            name: place.clone(),
+        let with_destination = |input: &InputFile| InputFile {
+            name: destination.clone(),
             ..input.clone()
         };
         for input in &self.archives {
-            let unpacked = unpack_archive(store, run, dir, &moved(input), &Some)?;
+            let unpacked = unpack_archive(store, run, dir, &with_destination(input), &Some)?;
             names.extend(unpacked.names);
             directories.extend(unpacked.directories);
         }
-        // Inner directories come first, while the outer ones can still be entered.
+        // Set directory attributes from the inside out, because a parent's final permissions may
+        // deny access to its children.
         for directory in directories.iter().rev() {
             (directory.apply(dir)).map_err(|error| staging_failure(self.name, &error))?;
         }
@@ -129,10 +132,11 @@ impl<'a> InputTree<'a> {
 }
 
 impl RunSpec {
-    /// Returns the bytes that each slot would copy for this run, and an overlay would save.
+    /// Returns how many bytes of copying an overlay would save each slot for this run.
     pub fn overlay_bytes(&self) -> u64 {
         if !self.allows_overlay() || self.software.is_some() {
-            // Apptainer may be a setuid program, which needs the host's user namespace.
+            // Runs with a software package are excluded, because Apptainer may be a setuid program,
+            // which fails in the user namespace that an overlay may need.
             return 0;
         }
         let trees = self.shareable_trees();
@@ -144,7 +148,8 @@ impl RunSpec {
         (trees.iter().map(InputTree::bytes)).fold(bytes, u64::saturating_add)
     }
 
-    /// Returns the trees that an overlay may show. A snapshot needs the stamp of each input.
+    /// Returns the trees that can be shared through an overlay. A run with checkpoints has none,
+    /// because a snapshot must track changes to each input file.
     pub(super) fn shareable_trees(&self) -> Vec<InputTree<'_>> {
         if self.allows_overlay() && self.checkpoint.is_none() {
             InputTree::find_all(self)
@@ -177,12 +182,12 @@ fn place_file(
         return Ok(());
     }
     let path = Path::new(&format!("/proc/self/fd/{}", dir.as_raw_fd())).join(path_of(name));
-    let copied = store.checkout(digest, &path, CheckoutMode::Copy, usage_of(input.kind));
-    if let Err(ContentError::WrongDigest { .. }) = &copied {
+    let copy_result = store.checkout(digest, &path, CheckoutMode::Copy, usage_of(input.kind));
+    if let Err(ContentError::WrongDigest { .. }) = &copy_result {
         // Verifying removes the corrupt file from the store, so that it is fetched again.
         let _ = store.verify(digest);
     }
-    copied?;
+    copy_result?;
     if let InputKind::File(attributes) = input.kind {
         set_attributes(&path, attributes)?;
     }
@@ -190,10 +195,10 @@ fn place_file(
 }
 
 pub(super) fn bytes_of(inputs: &[&InputFile]) -> u64 {
-    let each = inputs.iter().map(|input| input.file.bytes);
-    each.fold(0, u64::saturating_add)
+    let sizes = inputs.iter().map(|input| input.file.bytes);
+    sizes.fold(0, u64::saturating_add)
 }
 
-/// The minimum total size of a tree's archives. An archived file takes 2 KiB, and unpacking 256
-/// files takes as long as a mount.
+/// The minimum total archive size for caching a directory as a tree. It corresponds to 256 files of
+/// 2 KiB each, which take as long to unpack as a mount takes.
 const PACKED_BYTES_MIN: u64 = 512 << 10;

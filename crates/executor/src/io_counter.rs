@@ -9,8 +9,8 @@ use std::os::unix::fs::FileExt;
 /// The kernel's total includes this process's own IO, which is subtracted.
 #[derive(Debug)]
 pub(super) struct IoCounter {
-    /// The kernel's counters for this process including reaped children, and for its only thread.
-    /// `None` on systems without IO accounting.
+    /// The `/proc` IO statistics for this process (which include reaped children) and for its only
+    /// thread (which do not). `None` on systems without IO accounting.
     files: Option<[File; 2]>,
     counted: [u64; 2],
 }
@@ -18,7 +18,7 @@ pub(super) struct IoCounter {
 impl IoCounter {
     pub fn new() -> Self {
         let files = File::open("/proc/self/io")
-            .and_then(|all| Ok([all, File::open("/proc/thread-self/io")?]));
+            .and_then(|process_io| Ok([process_io, File::open("/proc/thread-self/io")?]));
         let mut counter = Self {
             files: files.ok(),
             counted: [0; 2],
@@ -29,17 +29,17 @@ impl IoCounter {
 
     /// Returns the bytes read and written since the last call.
     pub fn take(&mut self) -> [u64; 2] {
-        let Some([all, own]) = &self.files else {
+        let Some([process_io, thread_io]) = &self.files else {
             return [0; 2];
         };
-        let (all, own) = (read(all), read(own));
+        let (process_io, thread_io) = (read(process_io), read(thread_io));
         let before = self.counted;
-        self.counted = [0, 1].map(|at| all[at].saturating_sub(own[at]));
-        [0, 1].map(|at| self.counted[at].saturating_sub(before[at]))
+        self.counted = [0, 1].map(|index| process_io[index].saturating_sub(thread_io[index]));
+        [0, 1].map(|index| self.counted[index].saturating_sub(before[index]))
     }
 }
 
-/// Reads `rchar: 1234` and `wchar: 1234`.
+/// Returns the `rchar` and `wchar` counters from a `/proc` IO statistics file.
 fn read(file: &File) -> [u64; 2] {
     let mut buffer = [0; 256];
     let length = file.read_at(&mut buffer, 0).unwrap_or(0);

@@ -1,8 +1,10 @@
-//! Keeps tasks within the reach of their batch system, and away from the terminal's signals.
+//! Keeps tasks under the control of the batch system that runs the worker, while shielding them
+//! from terminal signals. This code runs in the fork server, the helper process from which all slot
+//! supervisors and tasks descend.
 //!
-//! PBS measures, limits and suspends the processes in a job's session, so within a job the fork
-//! server stays in that session. Grid Engine suspends only the job's process group, and each task
-//! has a group of its own, so the fork server relays such a suspension.
+//! PBS measures, limits and suspends the processes in a job's session, so in a batch job the fork
+//! server stays in that session. Grid Engine suspends only the job's process group. Each task has
+//! its own process group, so the fork server forwards the suspension to the tasks.
 
 use std::fs::File;
 use std::io;
@@ -15,21 +17,24 @@ use super::message::Confinement;
 use super::process_tree;
 use super::sys::{self, Fork};
 
-/// The process groups of the worker and of the fork server, if these share a job's session.
+/// The worker's and the fork server's process groups. Set only in a batch job.
 static JOB_GROUPS: OnceLock<[Pid; 2]> = OnceLock::new();
 
-/// Detaches the fork server from the terminal. In a batch job, the worker starts the fork server as
-/// the leader of a process group, which cannot leave its session.
+/// Detaches the fork server from the terminal, normally by starting a new session. In a batch job,
+/// the worker makes the fork server a process group leader, so `setsid` fails and the fork server
+/// stays in the job's session.
 pub(super) fn leave_terminal() {
     if rustix::process::setsid().is_ok() {
         return;
     }
-    // In a container's PID namespace, the worker's group may have no ID.
-    // SAFETY: system calls without pointers.
+    // Fall back to our own group if the worker's group has no ID, as can happen in a container's
+    // PID namespace.
+    // SAFETY: these system calls take no pointers.
     let worker_group = unsafe { libc::getpgid(libc::getppid()) };
     let worker_group = Pid::from_raw(worker_group.max(0)).unwrap_or_else(getpid);
     JOB_GROUPS.get_or_init(|| [worker_group, getpid()]);
-    // Otherwise a task that reads the terminal of an interactive job would be stopped for ever.
+    // Give up the controlling terminal. Otherwise a task that reads from it in an interactive job
+    // would be stopped forever.
     if let Ok(terminal) = File::open("/dev/tty") {
         // SAFETY: the descriptor is open, and the request takes no argument.
         unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCNOTTY) };
@@ -57,14 +62,15 @@ pub(super) fn is_job_group(group: Pid) -> bool {
 
 /// Stops and continues the tasks together with the worker's process group.
 pub(super) struct SuspensionRelay {
-    /// An idle child in the worker's group. SIGSTOP cannot be caught, but a parent is told of it.
+    /// An idle child in the worker's process group. SIGSTOP cannot be caught, so the fork server
+    /// detects a suspension by watching this child stop.
     pub probe: Pid,
     /// Readable when a child has changed its state.
     pub signals: OwnedFd,
 }
 
 impl SuspensionRelay {
-    /// Starts the relay in the fork server, if that belongs to a batch job.
+    /// Starts the relay. Returns `None` outside a batch job.
     pub fn start() -> io::Result<Option<Self>> {
         let Some([worker_group, server]) = JOB_GROUPS.get() else {
             return Ok(None);
@@ -80,12 +86,13 @@ impl SuspensionRelay {
             }
             sys::exit_immediately(0)
         };
-        // This fails if the worker has exited, and then the fork server exits too.
+        // Ignore errors: this fails if the worker has exited, and then the fork server exits too.
         let _ = setpgid(Some(probe), Some(*worker_group));
         Ok(Some(Self { probe, signals }))
     }
 
-    /// Passes a change of the probe's state on to the supervisors and their tasks.
+    /// Stops or continues the supervisors and their tasks if the probe has been stopped or
+    /// continued.
     pub fn relay(&self, supervisors: &[Pid]) -> io::Result<()> {
         sys::drain_signals(std::os::fd::AsFd::as_fd(&self.signals));
         let changes = WaitIdOptions::STOPPED | WaitIdOptions::CONTINUED | WaitIdOptions::NOHANG;

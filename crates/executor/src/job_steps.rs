@@ -1,4 +1,5 @@
-//! Ends the Slurm job steps of a task that is being killed (W2).
+//! Terminates a task's Slurm job steps when the task is killed, so that none of its processes
+//! survives (guarantee W2).
 //!
 //! The processes of a step are children of Slurm's daemon, so killing the task does not reach them.
 //! On SIGTERM, `srun` kills its step on all nodes, and exits when the step's processes are dead.
@@ -17,33 +18,36 @@ pub(super) fn end_steps(processes: &[Pid]) {
     if launchers.is_empty() {
         return;
     }
-    // The task's script must not continue when `srun` returns.
+    // Kill the other processes first, so that the task's script cannot continue when `srun`
+    // returns.
     for (targets, signal) in [
         (&others, Signal::KILL),
         (&launchers, Signal::TERM),
         (&launchers, Signal::CONT),
     ] {
         for process in targets {
-            // The process may have exited.
+            // Ignore errors, because the process may already have exited.
             let _ = kill_process(*process, signal);
         }
     }
     let clock = Clock::start();
     let deadline = clock.now() + STEP_END_TIMEOUT;
     while !launchers.is_empty() && clock.now() < deadline {
-        // The launchers need not be children of this process, so no signal reports their exit.
+        // Poll, because `srun` may not be a child of this process, so no signal reports its exit.
         let _ = poll(&mut [], Some(&CHECK_INTERVAL));
         launchers.retain(|process| is_srun(*process));
     }
 }
 
-/// Returns whether a live process runs Slurm's `srun`. Muster's own `srun` is a link to `muster`.
+/// Returns whether a live process runs Slurm's `srun`. Muster's replacement for `srun` does not
+/// match, because it is a link to `muster`.
 fn is_srun(process: Pid) -> bool {
     fs::read_link(format!("/proc/{}/exe", process.as_raw_pid()))
         .is_ok_and(|program| program.ends_with("srun"))
 }
 
-/// By default, `srun` waits 32 seconds for a step on an unresponsive node.
+/// How long to wait for steps to end. This exceeds the 32 seconds that `srun` waits by default for
+/// an unresponsive node.
 const STEP_END_TIMEOUT: Span = Span::secs(40);
 const CHECK_INTERVAL: Timespec = Timespec {
     tv_sec: 0,

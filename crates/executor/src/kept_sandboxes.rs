@@ -11,14 +11,14 @@ use muster_transport::clock::wall_ms;
 
 use super::message::RunSpec;
 
-/// Copies the working directory `work` of a failed run below `dir`, if the run asks for it.
+/// Copies a failed run's working directory `work` into `dir`, if the run has `keep_failed` set.
 pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work: BorrowedFd<'_>) {
     let task = run.variables().find(|(name, _)| name == "MUSTER_TASK_ID");
     let task = task.map(|(_, task)| task);
-    let (Some(time), Some(task), false) = (run.shared.keep_failed, task, dir.is_empty()) else {
+    let (Some(retention), Some(task), false) = (run.shared.keep_failed, task, dir.is_empty()) else {
         return;
     };
-    let expires_ms = wall_ms().saturating_add(time.0.div_ceil(1_000));
+    let expires_ms = wall_ms().saturating_add(retention.0.div_ceil(1_000));
     let dir = Path::new(dir);
     remove_expired(dir);
     let copy = dir.join(format!("{task}-{expires_ms}"));
@@ -28,7 +28,7 @@ pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work: BorrowedFd<'_>) {
     }
 }
 
-/// Writes the variables that the user has given to a run beside the copy of its sandbox.
+/// Saves the environment variables that the user set for `run` in a file next to `copy`.
 fn keep_variables(run: &RunSpec, copy: &Path) -> io::Result<()> {
     let entry = |(name, value): &(String, String)| {
         os_text::decode(&format!("{name}={value}\0")).into_owned()
@@ -42,15 +42,16 @@ fn keep_variables(run: &RunSpec, copy: &Path) -> io::Result<()> {
     file.write_all(&Vec::from_iter(run.user_variables().flat_map(entry)))
 }
 
-/// Returns the file with the variables of a kept sandbox, in the format of `/proc/PID/environ`.
+/// Returns the path of the file that holds a kept sandbox's environment variables, in the format of
+/// `/proc/PID/environ`.
 pub fn kept_variables(sandbox: &Path) -> PathBuf {
     sandbox.with_extension("environ")
 }
 
 /// Returns the most recent kept sandbox of `task` below `dir`, if any.
 pub fn find_kept_sandbox(dir: &Path, task: u64) -> Option<PathBuf> {
-    let kept = kept_sandboxes(dir).filter(|(known, ..)| *known == task);
-    let (.., path) = kept.max_by_key(|(_, expires_ms, _)| *expires_ms)?;
+    let sandboxes = kept_sandboxes(dir).filter(|(task_id, ..)| *task_id == task);
+    let (.., path) = sandboxes.max_by_key(|(_, expires_ms, _)| *expires_ms)?;
     Some(path)
 }
 
@@ -59,7 +60,7 @@ pub fn remove_expired(dir: &Path) {
     let now_ms = wall_ms();
     for (_, expires_ms, path) in kept_sandboxes(dir) {
         if expires_ms <= now_ms {
-            // Another worker may remove it at the same time.
+            // Ignore errors, because another worker may be removing the same sandbox.
             drop(fs::remove_file(kept_variables(&path)));
             drop(fs::remove_dir_all(path));
         }
@@ -76,7 +77,7 @@ fn kept_sandboxes(dir: &Path) -> impl Iterator<Item = (u64, u64, PathBuf)> + use
     })
 }
 
-/// Copies a directory with its files, directories and links. Nothing runs in it any more.
+/// Recursively copies files, directories and symbolic links. The task must have exited.
 fn copy_tree(source: &Path, copy: &Path) -> io::Result<()> {
     let mut directories = vec![(source.to_owned(), copy.to_owned())];
     while let Some((from, to)) = directories.pop() {

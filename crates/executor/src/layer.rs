@@ -1,10 +1,10 @@
 //! Gives a task a writable view of large inputs without copying them.
 //!
-//! The store's files are linked into a directory beside the sandbox, under their input names. An
-//! overlay mounted on the sandbox merges that directory with the sandbox. A task's writes go to the
-//! sandbox, and the first write to an input copies the input there. Shared trees are additional
-//! lower layers. The mount exists only in the supervisor's mount namespace, so it disappears with
-//! the supervisor.
+//! The inputs are hard-linked from the store into a directory next to the sandbox, called the
+//! layer. An overlay mount uses the layer as its lower directory and the sandbox as its upper
+//! directory, so the first write to an input copies it into the sandbox. Unpacked input directories
+//! that the slots share (trees) are additional lower directories. The mount exists only in the slot
+//! supervisor's mount namespace, so it disappears with the supervisor.
 
 use std::ffi::{CStr, CString, OsStr};
 use std::io;
@@ -26,7 +26,7 @@ use super::remove_tree;
 use super::sandbox::{SANDBOX_DIR, WORK_DIR, open_directory};
 use super::staged_files::LowerTree;
 
-/// Whether the supervisor can mount something that other processes do not see.
+/// Whether and how the supervisor can create private mounts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mounts {
     /// The supervisor can mount as root.
@@ -37,20 +37,20 @@ pub(super) enum Mounts {
     None,
 }
 
-/// An input in the layer: its path below the sandbox's top, and its file in the store.
+/// An input in the layer: its path relative to the sandbox root, and its path in the store.
 pub(super) struct LayerFile {
     name: PathBuf,
     object: PathBuf,
 }
 
-/// The inputs of a run that its overlay shows.
+/// Which kinds of input a run gets through its overlay.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Layered {
     pub has_files: bool,
     pub has_trees: bool,
 }
 
-/// Returns the large files of a run that are in none of `trees`.
+/// Returns the run's large input files that are not part of any of `trees`.
 pub(super) fn large_inputs<'a>(run: &'a RunSpec, trees: &[InputTree<'_>]) -> Vec<&'a InputFile> {
     let is_large =
         |input: &InputFile| input.kind != InputKind::Archive && input.file.bytes > COPIED_BYTES_MAX;
@@ -60,18 +60,19 @@ pub(super) fn large_inputs<'a>(run: &'a RunSpec, trees: &[InputTree<'_>]) -> Vec
         .collect()
 }
 
-/// Returns the large inputs of a run if all of them can be shown by a layer, and this takes less time than copies.
+/// Returns the large inputs to put in the layer. Returns an empty list if any of them cannot be
+/// linked, or if copying them would be faster than mounting.
 pub(super) fn choose_files(
     store: &ContentStore,
     run: &RunSpec,
     trees: &[InputTree<'_>],
     levels: usize,
 ) -> Vec<LayerFile> {
-    let large = large_inputs(run, trees);
-    if !run.allows_overlay() || trees.is_empty() && bytes_of(&large) < LAYER_BYTES_MIN {
+    let inputs = large_inputs(run, trees);
+    if !run.allows_overlay() || trees.is_empty() && bytes_of(&inputs) < LAYER_BYTES_MIN {
         return Vec::new();
     }
-    let files = large.into_iter().map(|input| {
+    let files = inputs.into_iter().map(|input| {
         let InputKind::File(attributes) = input.kind else {
             return None;
         };
@@ -86,8 +87,8 @@ pub(super) fn choose_files(
         .unwrap_or_default()
 }
 
-/// Returns an input's path from the top of the sandbox. The working directory is `levels` below the
-/// top.
+/// Returns an input's path relative to the sandbox root. The working directory is `levels`
+/// directories below the root.
 pub(super) fn path_below_top(name: &RelPath, levels: usize) -> Option<PathBuf> {
     let work = OsStr::from_bytes(WORK_DIR.to_bytes());
     let mut path: PathBuf = (0..levels).map(|_| work).collect();
@@ -107,7 +108,7 @@ pub(super) fn path_below_top(name: &RelPath, levels: usize) -> Option<PathBuf> {
 /// Fails if the system does not allow the mount, or a file operation fails.
 pub(super) fn mount_layer(
     slot: BorrowedFd<'_>,
-    top: BorrowedFd<'_>,
+    sandbox_root: BorrowedFd<'_>,
     files: &[LayerFile],
     trees: &[LowerTree],
     mounts: Mounts,
@@ -129,17 +130,17 @@ pub(super) fn mount_layer(
         Mounts::Root | Mounts::None => ",volatile,redirect_dir=on",
     };
     let path = |fd: BorrowedFd<'_>| format!("/proc/self/fd/{}", fd.as_raw_fd());
-    let lowers = trees.iter().map(|tree| tree.dir.as_fd());
-    let lowers = Vec::from_iter(lowers.chain([lower.as_fd()]).map(path));
+    let lower_dirs = trees.iter().map(|tree| tree.dir.as_fd());
+    let lower_dirs = Vec::from_iter(lower_dirs.chain([lower.as_fd()]).map(path));
     let options = format!(
         "lowerdir={},upperdir={},workdir={}{options}",
-        lowers.join(":"),
-        path(top),
+        lower_dirs.join(":"),
+        path(sandbox_root),
         path(work.as_fd()),
     );
     let options = CString::new(options)?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
-    rustix::mount::mount("muster", path(top), "overlay", flags, options.as_c_str())?;
+    rustix::mount::mount("muster", path(sandbox_root), "overlay", flags, options.as_c_str())?;
     open_directory(slot, SANDBOX_DIR)
 }
 
@@ -156,19 +157,19 @@ fn create_parents(lower: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
 }
 
 /// Returns the disk space needed to copy the inputs at or below `path`, which is relative to the
-/// top of the sandbox.
+/// sandbox root.
 pub(super) fn bytes_below(slot: BorrowedFd<'_>, trees: &[LowerTree], path: &[u8]) -> u64 {
     let path_of = |fd: BorrowedFd<'_>| PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd()));
     let files = path_of(slot).join(OsStr::from_bytes(LAYER_DIR.to_bytes()));
-    let lowers = trees
+    let lower_dirs = trees
         .iter()
         .map(|tree| path_of(tree.dir.as_fd()))
         .chain([files]);
-    let mut pending = Vec::from_iter(lowers.map(|lower| lower.join(OsStr::from_bytes(path))));
+    let mut pending = Vec::from_iter(lower_dirs.map(|lower| lower.join(OsStr::from_bytes(path))));
     let mut bytes = 0;
     while let Some(path) = pending.pop() {
         match path.symlink_metadata() {
-            Ok(found) if found.is_dir() => {
+            Ok(metadata) if metadata.is_dir() => {
                 pending.extend(
                     path.read_dir()
                         .into_iter()
@@ -177,7 +178,7 @@ pub(super) fn bytes_below(slot: BorrowedFd<'_>, trees: &[LowerTree], path: &[u8]
                         .map(|entry| entry.path()),
                 );
             }
-            Ok(found) => bytes += found.len().next_multiple_of(DISK_BLOCK_BYTES),
+            Ok(metadata) => bytes += metadata.len().next_multiple_of(DISK_BLOCK_BYTES),
             Err(_) => {}
         }
     }
@@ -201,7 +202,7 @@ fn remove_layer(slot: BorrowedFd<'_>) -> io::Result<()> {
 
 /// Name of the directory with links to the store's files, within the slot.
 const LAYER_DIR: &CStr = c"layer";
-/// Name of a directory that the kernel uses to prepare copies, within the slot.
+/// Name of the overlay's `workdir`, within the slot.
 const LAYER_WORK_DIR: &CStr = c"layer-work";
 /// The minimum input size for an overlay. A mount takes as long as copying several megabytes.
 pub(super) const LAYER_BYTES_MIN: u64 = 16 << 20;

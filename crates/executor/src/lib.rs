@@ -7,14 +7,17 @@
 //!
 //! A worker has many threads and never forks. It starts its own executable again as a small *fork
 //! server*, which forks one *slot supervisor* per slot. A supervisor has a single thread and runs
-//! one task after another. It is a subreaper, so all processes of a task stay its descendants, even
-//! a daemon in its own session. It kills them when the task ends or the fork server dies. The fork
-//! server kills them when the worker or the supervisor dies. If both are killed at once, the kernel
-//! kills the task's process groups (`orphan_guard`). Tasks have the PIDs of the host.
+//! one task after another. One execution of a task is called a *run* in this crate.
 //!
-//! The worker talks to each supervisor over a stream socket, in frames of [`ToSupervisor`] and
-//! [`FromSupervisor`]. Messages to a supervisor are trusted; what a task leaves in its sandbox is
-//! not.
+//! The supervisor is a subreaper, so all of a task's processes stay its descendants, even a daemon
+//! in its own session. It kills them when the task ends or the fork server dies. The fork server
+//! kills them when the worker or the supervisor dies. If the supervisor and the fork server are
+//! killed at once, the kernel kills the task's process groups (`orphan_guard`). No PID namespace is
+//! used.
+//!
+//! The worker exchanges [`ToSupervisor`] and [`FromSupervisor`] messages with each supervisor over
+//! a stream socket. A supervisor trusts these messages, but not the files that a task leaves in its
+//! sandbox.
 //!
 //! Start reading at [`ForkServer`], then at `slot_supervisor`, the main loop of a supervisor.
 //! `docs/decisions/0002-slot-supervisor.md` explains this design and how it affects tasks.

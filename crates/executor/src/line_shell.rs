@@ -1,7 +1,8 @@
-//! Prepares the command line of a task for its shell.
+//! Rewrites a task's shell invocation: switches from `sh` to bash, and moves overlong commands into
+//! a script file.
 //!
-//! A task that prefers bash arrives as `sh -c LINE`, so earlier releases and hosts without bash can
-//! run it too.
+//! A task that prefers bash is still sent as `sh -c COMMAND`, so that older workers and hosts
+//! without bash can run it too.
 
 use std::borrow::Cow;
 use std::io;
@@ -12,61 +13,60 @@ use std::sync::OnceLock;
 use muster_proto::limits::WORD_BYTES_MAX;
 use muster_proto::text::shell::{BASH_OR_SH, line_start, quote};
 
-/// Where bash is expected to be.
+/// Where to look for bash.
 #[derive(Clone, Copy)]
 pub(super) enum BashPlace {
     /// The host has bash.
     Host,
-    /// The task runs in an image, which may have bash.
+    /// The task runs in a container image, which may lack bash.
     Image,
 }
 
-/// Replaces `sh -c` with bash before the shell command at the end of `words`. Returns false if
-/// there is no shell command.
-pub(super) fn use_bash(words: &mut Vec<Cow<'_, [u8]>>, place: BashPlace) -> bool {
-    let Some(start) = line_start(words) else {
+/// If `args` ends with `sh -c COMMAND`, replaces `sh` with bash. Returns whether it did.
+pub(super) fn use_bash(args: &mut Vec<Cow<'_, [u8]>>, location: BashPlace) -> bool {
+    let Some(start) = line_start(args) else {
         return false;
     };
-    let shell: &[&'static str] = match place {
+    let shell: &[&'static str] = match location {
         BashPlace::Host if sh_expands_escapes() => &["bash", "--norc", "-O", "xpg_echo", "-c"],
         BashPlace::Host => &["bash", "--norc", "-c"],
         BashPlace::Image => &BASH_OR_SH,
     };
-    let shell = shell.iter().map(|word| Cow::Borrowed(word.as_bytes()));
-    words.splice(start..start + 2, shell);
+    let shell = shell.iter().map(|arg| Cow::Borrowed(arg.as_bytes()));
+    args.splice(start..start + 2, shell);
     true
 }
 
-/// If the argument of a shell's `-c` in `words` is too long for `exec`, writes it to a file in
-/// `dir` and makes the shell source that file.
+/// If `args` contains a `-c` shell command that is too long for `exec`, writes the command to a
+/// file in `dir` and makes the shell source that file.
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub(super) fn move_long_line(words: &mut [Cow<'_, [u8]>], dir: &Path) -> io::Result<()> {
-    let is_long_line = |three: &[Cow<'_, [u8]>]| {
-        let shell = three[0].rsplit(|byte| *byte == b'/').next();
-        three[2].len() >= WORD_BYTES_MAX
-            && *three[1] == *b"-c"
+pub(super) fn move_long_line(args: &mut [Cow<'_, [u8]>], dir: &Path) -> io::Result<()> {
+    let is_long_command = |window: &[Cow<'_, [u8]>]| {
+        let shell = window[0].rsplit(|byte| *byte == b'/').next();
+        window[2].len() >= WORD_BYTES_MAX
+            && *window[1] == *b"-c"
             && matches!(shell, Some(b"sh" | b"bash" | b"dash" | b"ksh" | b"zsh"))
     };
-    let Some(at) = words.windows(3).position(is_long_line) else {
+    let Some(shell_index) = args.windows(3).position(is_long_command) else {
         return Ok(());
     };
     let path = dir.join("line");
-    std::fs::write(&path, &words[at + 2])?;
+    std::fs::write(&path, &args[shell_index + 2])?;
     let line = format!(". {}", quote(&path.to_string_lossy()));
-    words[at + 2] = Cow::Owned(line.into_bytes());
+    args[shell_index + 2] = Cow::Owned(line.into_bytes());
     Ok(())
 }
 
-/// Returns whether the `echo` of this host's `sh` expands escapes such as `\t`, as that of dash does.
+/// Returns whether `echo` in this host's `sh` expands escapes such as `\t`, as it does in dash.
 fn sh_expands_escapes() -> bool {
     static EXPANDS: OnceLock<bool> = OnceLock::new();
     *EXPANDS.get_or_init(|| {
-        // The path is fixed: the probe runs outside the restrictions of a task.
+        // Use an absolute path, because the probe runs without the task's restrictions.
         let mut probe = Command::new("/bin/sh");
         probe.args(["-c", r"echo '\t'"]).env_clear();
-        let printed = probe.stdin(Stdio::null()).output();
-        printed.is_ok_and(|printed| printed.stdout == b"\t\n")
+        let output = probe.stdin(Stdio::null()).output();
+        output.is_ok_and(|output| output.stdout == b"\t\n")
     })
 }

@@ -16,8 +16,8 @@ use super::open_within::open_within;
 use super::sandbox::{SANDBOX_DIR, open_directory};
 use super::streams::{STDERR_FILE, STDOUT_FILE};
 
-/// Reads at most [`OUTPUT_CHUNK_BYTES_MAX`] bytes of what the task in the slot directory `slot` has written to `source`,
-/// from byte `from` on. Returns the offset, which is the end of the file if that comes first, and the bytes.
+/// Reads up to [`OUTPUT_CHUNK_BYTES_MAX`] bytes from `source` in the slot directory `slot`,
+/// starting at offset `from`. Returns the offset, clamped to the file's length, and the bytes.
 ///
 /// # Errors
 /// Fails if the file is missing, is not a regular file, or cannot be read.
@@ -32,21 +32,22 @@ pub(super) fn read_output(
         OutputSource::File(name) => format!("{}/{name}", SANDBOX_DIR.to_string_lossy()),
     };
     let slot = open_directory(CWD, slot)?;
-    let within = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-    // Opening a pipe or a device could have an effect; `O_PATH` has none.
+    let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+    // Check the file type through `O_PATH` first, because really opening a pipe or a device could
+    // have side effects.
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let found = open_within(slot.as_fd(), path, flags, within)?;
-    let kind = rustix::fs::fstat(&found)?.st_mode;
+    let path_fd = open_within(slot.as_fd(), path, flags, resolve_flags)?;
+    let kind = rustix::fs::fstat(&path_fd)?.st_mode;
     if FileType::from_raw_mode(kind) != FileType::RegularFile {
         return Err(io::ErrorKind::InvalidInput.into());
     }
-    let mut file = File::open(format!("/proc/self/fd/{}", found.as_raw_fd()))?;
-    let at = from.min(file.metadata()?.len());
-    file.seek(SeekFrom::Start(at))?;
+    let mut file = File::open(format!("/proc/self/fd/{}", path_fd.as_raw_fd()))?;
+    let offset = from.min(file.metadata()?.len());
+    file.seek(SeekFrom::Start(offset))?;
     let mut bytes = Vec::new();
     file.take(OUTPUT_CHUNK_BYTES_MAX as u64)
         .read_to_end(&mut bytes)?;
-    Ok((at, bytes))
+    Ok((offset, bytes))
 }
 
 #[cfg(test)]
@@ -65,33 +66,33 @@ mod tests {
     #[test]
     fn reads_a_bounded_chunk_from_the_requested_offset() {
         let slot = tempfile::tempdir().expect("a directory");
-        let written: Vec<u8> = (0..OUTPUT_CHUNK_BYTES_MAX + 10).map(|n| n as u8).collect();
-        fs::write(slot.path().join("out"), &written).expect("written");
-        let seen =
+        let contents: Vec<u8> = (0..OUTPUT_CHUNK_BYTES_MAX + 10).map(|n| n as u8).collect();
+        fs::write(slot.path().join("out"), &contents).expect("written");
+        let read_from =
             |from| read_output(slot.path(), &OutputSource::Stdout, from).expect("it is there");
-        assert_eq!(seen(0), (0, written[..OUTPUT_CHUNK_BYTES_MAX].to_vec()));
-        assert_eq!(seen(20), (20, written[20..].to_vec()));
-        let reason = written.len() as u64;
-        assert_eq!(seen(reason), (reason, Vec::new()));
-        assert_eq!(seen(u64::MAX), (reason, Vec::new()));
+        assert_eq!(read_from(0), (0, contents[..OUTPUT_CHUNK_BYTES_MAX].to_vec()));
+        assert_eq!(read_from(20), (20, contents[20..].to_vec()));
+        let length = contents.len() as u64;
+        assert_eq!(read_from(length), (length, Vec::new()));
+        assert_eq!(read_from(u64::MAX), (length, Vec::new()));
     }
 
     #[test]
     fn nothing_is_opened_that_is_not_a_file_of_the_task() {
-        let place = tempfile::tempdir().expect("a directory");
-        let secret = place.path().join("secret");
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let secret = temp_dir.path().join("secret");
         fs::write(&secret, "secret").expect("written");
-        let slot = place.path().join("0");
+        let slot = temp_dir.path().join("0");
         let sandbox = slot.join("box");
         fs::create_dir_all(sandbox.join("dir")).expect("made");
         fs::write(sandbox.join("dir/log"), "step 1").expect("written");
         symlink(&secret, sandbox.join("link")).expect("linked");
-        symlink(place.path(), sandbox.join("away")).expect("linked");
+        symlink(temp_dir.path(), sandbox.join("away")).expect("linked");
         symlink("dir", sandbox.join("near")).expect("linked");
         symlink(&secret, slot.join("err")).expect("linked");
         rustix::fs::mkfifoat(CWD, sandbox.join("pipe"), rustix::fs::Mode::RWXU).expect("made");
-        let seen = read_output(&slot, &file("dir/log"), 5).expect("it is there");
-        assert_eq!(seen, (5, b"1".to_vec()));
+        let chunk = read_output(&slot, &file("dir/log"), 5).expect("it is there");
+        assert_eq!(chunk, (5, b"1".to_vec()));
         for name in ["link", "away/secret", "near/log", "pipe", "dir", "none"] {
             assert!(
                 read_output(&slot, &file(name), 0).is_err(),

@@ -1,4 +1,5 @@
-//! Messages between a worker and its slot supervisors.
+//! Messages between a worker and its slot supervisors, the processes that run its tasks. A run is
+//! one execution of a task.
 //!
 //! Both sides are the same executable, so frames are not versioned. A frame is a four-byte
 //! little-endian length followed by a postcard value.
@@ -31,23 +32,23 @@ pub const RUNS_QUEUED_MAX: usize = 1_024;
 /// A request from a worker to a slot supervisor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToSupervisor {
-    /// What the following runs have in common, until the next message of this kind.
+    /// Sets the shared settings for all following runs, until the next `Shared` message.
     Shared(Arc<SharedSpec>),
     /// Start this run when all earlier ones have ended. Answered by one [`FinishedRun`], in the same order unless
     /// cancelled or recalled.
     Run(Box<RunSpec>),
-    /// End this run, or drop it if it has not started. Ignored if it has ended already.
+    /// Terminate this run, or drop it if it has not started. Ignored if it has already ended.
     Cancel {
         run_id: u64,
         /// An upper bound on the run's grace period.
         grace_max: Span,
     },
-    /// End this run with [`ExitReason::Stopped`] and its outputs, or drop it if it has not started. Ignored if it has ended
-    /// already.
+    /// Terminate this run with [`ExitReason::Stopped`] and collect its outputs, or drop it if it
+    /// has not started. Ignored if it has already ended.
     Stop { run_id: u64 },
     /// Drop this run with [`ExitReason::Recalled`]. Ignored if it has started.
     Recall { run_id: u64 },
-    /// Delete private copies that no run uses, because the disk is full.
+    /// Delete the cached input copies that no run is using, because the disk is full.
     DropIdleCopies,
     /// Raise the time limit of this run. A shorter limit is ignored.
     Extend {
@@ -62,10 +63,11 @@ pub enum ToSupervisor {
 pub enum FromSupervisor {
     /// The supervisor is ready. [`super::ForkServer::start_supervisor`] consumes this first message.
     Ready(Confinement),
-    /// The supervisor cannot run tasks, or no longer; the text is for the log. The socket closes, and all its
-    /// processes are killed.
+    /// The supervisor failed to start or cannot continue, for the given reason. It then closes the
+    /// socket, and all its processes are killed.
     Refused(String),
-    /// The small outputs of the run that is reported next, which the worker has to store.
+    /// The contents of small output files, for the worker to store. They belong to the next
+    /// `Finished` message.
     SmallOutputs(#[serde(with = "file_bytes")] Vec<(Digest, Vec<u8>)>),
     /// A run has ended and all its processes are dead.
     Finished(Box<FinishedRun>),
@@ -73,7 +75,7 @@ pub enum FromSupervisor {
     CopiesKept(u64),
 }
 
-/// The confinement of a task's processes, best first.
+/// How a task's processes are isolated, strongest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Confinement {
     /// A mount namespace; needs the privilege to create one. Where the kernel offers it, a task can
@@ -91,16 +93,17 @@ pub enum Confinement {
 /// of `muster run`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunSpec {
-    /// The worker's identifier of the run, unique among unfinished runs.
+    /// The ID assigned by the worker, unique among unfinished runs.
     pub run_id: u64,
     /// The settings shared with other runs. They are sent separately, in `ToSupervisor::Shared`.
     #[serde(skip)]
     pub shared: Arc<SharedSpec>,
-    /// Program and arguments, unless all runs have the same. A program without a slash is looked up in the `PATH` of `environment`; a relative path
-    /// with a slash starts at the sandbox.
+    /// The program and its arguments, or empty to use `SharedSpec::argv`. A program without a slash
+    /// is looked up in the `PATH` from `environment`. A relative path with a slash is relative to
+    /// the sandbox.
     pub argv: Argv,
-    /// For function servers: the arguments of the call. A running server with the same program and environment handles
-    /// it.
+    /// The call's arguments, if this run is a call to a function server (a long-lived process that
+    /// handles many calls). A running server with the same program and environment is reused.
     pub call: Option<Argv>,
     /// Variables added to the shared environment. `MUSTER_SANDBOX`, `WORK_QUEUE_SANDBOX` and
     /// `TMPDIR` are set afterwards, and point into the slot.
@@ -111,13 +114,15 @@ pub struct RunSpec {
     pub software: Option<InputFile>,
     /// Files placed from the content store before the program starts.
     pub inputs: Vec<InputFile>,
-    /// The locations of the small inputs in the worker's segments.
+    /// Where the small inputs are in the worker's segment files, each of which holds many small
+    /// objects.
     pub small_inputs: Vec<(Digest, EntryLocation)>,
-    /// The bytes of small outputs that may be returned as [`FromSupervisor::SmallOutputs`].
+    /// The maximum total size of the outputs returned in [`FromSupervisor::SmallOutputs`].
     pub small_output_bytes_max: u64,
     /// Files that are moved into the sandbox from the shared `direct_dir`.
     pub direct_inputs: Vec<DirectInput>,
-    /// Outputs of other tasks. Nothing of `inputs` is unpacked at their names.
+    /// Inputs produced by other tasks. They take precedence over archive entries in `inputs` with
+    /// the same names.
     pub made_inputs: Vec<MadeInput>,
     /// The checkpoint settings, if the task uses checkpoints.
     pub checkpoint: Option<Box<CheckpointSpec>>,
@@ -127,9 +132,9 @@ pub struct RunSpec {
     pub disk_bytes_max: Option<u64>,
     /// The memory limit in bytes, for all of the run's processes together.
     pub memory_bytes_max: Option<u64>,
-    /// Limit of files and directories.
+    /// The maximum number of files and directories in the sandbox.
     pub files_max: u64,
-    /// Limit of wall time.
+    /// The wall time limit.
     pub wall_max: Option<Span>,
     /// The grace period between SIGTERM and SIGKILL.
     pub grace: Span,
@@ -138,13 +143,13 @@ pub struct RunSpec {
     pub streams: Vec<String>,
     /// Set if the run uses the user's directory instead of a sandbox.
     pub in_place: Option<RunInPlace>,
-    /// The patterns of paths that `--output .` leaves out.
+    /// Patterns for the paths that are excluded from `--output .`.
     pub excluded_paths: Vec<String>,
-    /// Bytes at the end of each stream that are returned with the result.
+    /// The maximum number of bytes from the end of each stream to include in the result.
     pub tail_bytes_max: usize,
-    /// Limit of bytes on standard output, and on standard error.
+    /// The size limit for each of standard output and standard error.
     pub stream_bytes_max: u64,
-    /// Limit of bytes of all outputs together.
+    /// The size limit for all output files together.
     pub output_bytes_max: u64,
 }
 
@@ -162,13 +167,14 @@ pub struct CheckpointSpec {
 /// Settings that many attempts share, kept separately because they are comparatively large.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedSpec {
-    /// Program and arguments, if all runs have the same, such as the calls of a function server.
+    /// The program and its arguments, if they are the same for all runs, as for calls to a function
+    /// server.
     pub argv: Argv,
     /// The environment variables that all runs have in common.
     pub environment: Vec<(String, String)>,
     /// The user's variables that all runs have in common.
     pub user_environment: Vec<(String, String)>,
-    /// The time for which the sandbox of a failed run is kept.
+    /// How long to keep the sandbox of a failed run.
     pub keep_failed: Option<Span>,
     /// Whether `sh -c` commands run in bash, if bash is installed.
     pub prefers_bash: bool,
@@ -176,8 +182,8 @@ pub struct SharedSpec {
     pub cores_milli: u32,
     /// The CPUs that the attempts may use. An empty list allows all CPUs.
     pub processors: Vec<u32>,
-    /// The directory for direct inputs and outputs, if the attempts belong to a command on this
-    /// host.
+    /// The directory through which files are exchanged with a `muster` command on this host,
+    /// bypassing the content store.
     pub direct_dir: Option<Vec<u8>>,
     /// The attempts' file access restrictions, if any.
     pub file_access: Option<Arc<crate::file_access::FileAccess>>,
@@ -247,7 +253,7 @@ impl RunSpec {
         self.shared.environment.iter().chain(&self.environment)
     }
 
-    /// The user's own variables.
+    /// Returns the variables that the user has set.
     pub(super) fn user_variables(&self) -> impl Iterator<Item = &(String, String)> {
         let shared = self.shared.user_environment.iter();
         shared.chain(&self.user_environment)
@@ -281,12 +287,13 @@ pub struct FinishedRun {
     pub outputs: Vec<ReturnedFile>,
     /// A sample of the files that the run wrote but that were not collected.
     pub dropped_files: Vec<DroppedFile>,
-    /// For an in-place run, this host's resource limits that are lower than the user's.
+    /// For a run in the user's directory, this host's resource limits that are lower than the
+    /// user's.
     pub lower_limits: Vec<LowerLimit>,
     /// Required outputs that are not among `outputs`, and files of any output that could not be collected.
     pub missing: Vec<MissingOutput>,
-    /// Inputs whose contents the program has overwritten in place, despite their permissions. The store no longer has
-    /// them.
+    /// Inputs that the program overwrote although they were read-only. They have been removed from
+    /// the store.
     pub corrupted_inputs: Vec<Digest>,
     /// The state for the next attempt, if the run uses checkpoints and was interrupted.
     pub interruption: Option<Box<Interruption>>,
@@ -299,12 +306,12 @@ pub struct FinishedRun {
 impl FinishedRun {
     /// Returns whether the program failed or outputs are missing. Cancellation is not a failure.
     pub(super) fn has_failed(&self) -> bool {
-        let is_unwanted = matches!(
+        let was_stopped = matches!(
             self.reason,
             ExitReason::Cancelled | ExitReason::Recalled | ExitReason::Stopped
         );
         let will_resume = self.interruption.is_some() && self.reason != ExitReason::TimedOut;
-        !is_unwanted
+        !was_stopped
             && !will_resume
             && (self.reason != ExitReason::Exited(0) || !self.missing.is_empty())
     }
@@ -381,7 +388,8 @@ pub enum ExitReason {
     DirectoryFull,
     /// Another attempt may have written to the user's directory at the same time.
     Overlapped,
-    /// A stream exceeded `stream_bytes_max`, or the outputs exceeded `output_bytes_max` or their greatest number.
+    /// A stream exceeded `stream_bytes_max`, the outputs exceeded `output_bytes_max`, or there were
+    /// too many outputs.
     TooMuchOutput,
     /// The run exceeded a resource limit.
     Exhausted {
@@ -391,7 +399,7 @@ pub enum ExitReason {
     },
     /// An input archive cannot be unpacked.
     BadArchive { name: RelPath, fault: ArchiveFault },
-    /// The task that was to make this input has not returned it.
+    /// This input is unavailable, for example because the task that should produce it did not.
     InputMissing(RelPath),
     /// The run's function server cannot run on this host.
     ServerRefused,
@@ -429,15 +437,15 @@ pub enum MissingReason {
 pub fn encode<T: Serialize>(message: &T, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; HEADER_BYTES]);
-    let mut whole =
+    let mut buffer =
         postcard::to_extend(message, std::mem::take(out)).expect("a vector takes any message");
-    let length = whole.len() - start - HEADER_BYTES;
+    let length = buffer.len() - start - HEADER_BYTES;
     assert!(
         length <= FRAME_BYTES_MAX,
         "a frame of {length} bytes for a slot supervisor"
     );
-    whole[start..start + HEADER_BYTES].copy_from_slice(&(length as u32).to_le_bytes());
-    *out = whole;
+    buffer[start..start + HEADER_BYTES].copy_from_slice(&(length as u32).to_le_bytes());
+    *out = buffer;
 }
 
 /// Decodes messages from bytes that arrive in pieces.
@@ -465,10 +473,10 @@ impl Decoder {
     /// # Errors
     /// Fails if the frame is too long, or not exactly one message.
     pub fn next_message<T: DeserializeOwned>(&mut self) -> Result<Option<T>, MalformedFrame> {
-        let Some((head, rest)) = self.bytes[self.read..].split_first_chunk::<HEADER_BYTES>() else {
+        let Some((header, rest)) = self.bytes[self.read..].split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
-        let length = u32::from_le_bytes(*head) as usize;
+        let length = u32::from_le_bytes(*header) as usize;
         if length > FRAME_BYTES_MAX {
             return Err(MalformedFrame);
         }
@@ -511,33 +519,33 @@ mod tests {
         }
         for size in [1, 3, 10, bytes.len()] {
             let mut decoder = Decoder::default();
-            let mut got = Vec::new();
+            let mut decoded = Vec::new();
             for chunk in bytes.chunks(size) {
                 decoder.push(chunk);
                 while let Some(message) =
                     decoder.next_message::<ToSupervisor>().expect("well formed")
                 {
-                    got.push(message);
+                    decoded.push(message);
                 }
             }
-            assert_eq!(got, messages, "in pieces of {size}");
+            assert_eq!(decoded, messages, "in pieces of {size}");
         }
     }
 
     #[test]
     fn malformed_frames_are_rejected() {
-        for hostile in [
+        for malformed_frame in [
             &[255, 255, 255, 255][..],
             &[1, 0, 0, 0, 9][..],
             &[4, 0, 0, 0, 1, 7, 0, 0][..],
             &[0, 0, 0, 0][..],
         ] {
             let mut decoder = Decoder::default();
-            decoder.push(hostile);
+            decoder.push(malformed_frame);
             assert_eq!(
                 decoder.next_message::<ToSupervisor>(),
                 Err(MalformedFrame),
-                "{hostile:?}"
+                "{malformed_frame:?}"
             );
         }
     }

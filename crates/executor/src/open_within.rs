@@ -17,62 +17,63 @@ pub(super) fn open_within(
     dir: BorrowedFd<'_>,
     path: impl Arg,
     flags: OFlags,
-    within: ResolveFlags,
+    resolve_flags: ResolveFlags,
 ) -> Result<OwnedFd, Errno> {
     let path = path.into_c_str()?;
-    match openat2(dir, &*path, flags, Mode::empty(), within) {
-        // A container's seccomp filter may return EPERM for unknown system calls. `openat2` itself
-        // never returns it for these flags.
-        Err(Errno::NOSYS | Errno::PERM) => open_and_check(dir, &*path, flags, within),
-        opened => opened,
+    match openat2(dir, &*path, flags, Mode::empty(), resolve_flags) {
+        // Also fall back on EPERM, which a container's seccomp filter may return for unknown system
+        // calls. `openat2` itself never returns it for these flags.
+        Err(Errno::NOSYS | Errno::PERM) => open_and_check(dir, &*path, flags, resolve_flags),
+        result => result,
     }
 }
 
-/// Opens a path and then checks where it has led. Nothing must change the path meanwhile, or its change must be harmless.
+/// Emulates `openat2` by opening the path and then checking where the file is. This is not atomic,
+/// so concurrent changes to the path must be impossible or harmless.
 fn open_and_check(
     dir: BorrowedFd<'_>,
     path: impl Arg,
     flags: OFlags,
-    within: ResolveFlags,
+    resolve_flags: ResolveFlags,
 ) -> Result<OwnedFd, Errno> {
     let path = path.into_c_str()?;
-    let opened = if within.contains(ResolveFlags::NO_SYMLINKS) {
+    let fd = if resolve_flags.contains(ResolveFlags::NO_SYMLINKS) {
         open_parts(dir, path.to_bytes(), flags)?
     } else {
         openat(dir, &*path, flags, Mode::empty())?
     };
-    if within.contains(ResolveFlags::NO_XDEV) && mount_id(opened.as_fd())? != mount_id(dir)? {
+    if resolve_flags.contains(ResolveFlags::NO_XDEV) && mount_id(fd.as_fd())? != mount_id(dir)? {
         return Err(Errno::XDEV);
     }
-    if within.contains(ResolveFlags::BENEATH)
-        && !path_of(opened.as_fd())?.starts_with(path_of(dir)?)
+    if resolve_flags.contains(ResolveFlags::BENEATH)
+        && !path_of(fd.as_fd())?.starts_with(path_of(dir)?)
     {
         return Err(Errno::XDEV);
     }
-    Ok(opened)
+    Ok(fd)
 }
 
-/// Opens a path part by part, and refuses links.
+/// Opens a path one component at a time, failing on any symbolic link.
 fn open_parts(dir: BorrowedFd<'_>, path: &[u8], flags: OFlags) -> Result<OwnedFd, Errno> {
     let mut parts = path.split(|byte| *byte == b'/').peekable();
-    let mut last: Option<OwnedFd> = None;
+    let mut current: Option<OwnedFd> = None;
     while let Some(part) = parts.next() {
-        let parent = last.as_ref().map_or(dir, OwnedFd::as_fd);
+        let parent = current.as_ref().map_or(dir, OwnedFd::as_fd);
         let flags = match parts.peek() {
             Some(_) => OFlags::PATH | OFlags::CLOEXEC,
             None => flags,
         };
-        let opened = openat(parent, part, flags | OFlags::NOFOLLOW, Mode::empty())?;
-        let kind = rustix::fs::FileType::from_raw_mode(rustix::fs::fstat(&opened)?.st_mode);
+        let fd = openat(parent, part, flags | OFlags::NOFOLLOW, Mode::empty())?;
+        let kind = rustix::fs::FileType::from_raw_mode(rustix::fs::fstat(&fd)?.st_mode);
         if kind == rustix::fs::FileType::Symlink {
             return Err(Errno::LOOP);
         }
-        last = Some(opened);
+        current = Some(fd);
     }
-    last.ok_or(Errno::NOENT)
+    current.ok_or(Errno::NOENT)
 }
 
-/// Returns the number of the mount that a descriptor is on.
+/// Returns the ID of the mount that contains `fd`.
 fn mount_id(fd: BorrowedFd<'_>) -> Result<u64, Errno> {
     let text = fs::read_to_string(format!("/proc/self/fdinfo/{}", fd.as_raw_fd()));
     let text = text.map_err(|_| Errno::NOSYS)?;
@@ -113,21 +114,21 @@ mod tests {
             "missing",
             "a/missing",
         ] {
-            for within in [
+            for resolve_flags in [
                 no_mounts,
                 beneath | no_mounts,
                 beneath | no_mounts | no_links,
             ] {
                 let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-                let new = openat2(&dir, path, flags, Mode::empty(), within).map(|_| ());
-                let old = open_and_check(dir.as_fd(), path, flags, within).map(|_| ());
-                assert_eq!(old, new, "{path} {within:?}");
+                let kernel_result = openat2(&dir, path, flags, Mode::empty(), resolve_flags).map(|_| ());
+                let fallback_result = open_and_check(dir.as_fd(), path, flags, resolve_flags).map(|_| ());
+                assert_eq!(fallback_result, kernel_result, "{path} {resolve_flags:?}");
             }
         }
-        // Another mount.
+        // The fallback also refuses to cross a mount point.
         let root = fs::File::open("/").expect("the root");
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let found = open_and_check(root.as_fd(), "proc", flags, no_mounts);
-        assert_eq!(found.map(|_| ()), Err(Errno::XDEV));
+        let result = open_and_check(root.as_fd(), "proc", flags, no_mounts);
+        assert_eq!(result.map(|_| ()), Err(Errno::XDEV));
     }
 }

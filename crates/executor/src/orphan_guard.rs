@@ -1,4 +1,5 @@
-//! Keeps the processes of a task from outliving the fork server or their supervisor (W2).
+//! Keeps a task's processes from outliving the slot supervisor that started them, or the
+//! supervisor's parent, the fork server (guarantee W2).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,9 +14,9 @@ use super::{process_tree, sys};
 
 /// Ensures that a task is killed if its supervisor or the fork server dies.
 ///
-/// A supervisor without children dies with the fork server, whatever it is doing. One with children
-/// is *armed*: it survives the fork server in order to kill them. If it is killed too, the kernel
-/// kills the process groups that are registered here.
+/// A supervisor without children is killed as soon as the fork server dies. A supervisor with
+/// children is *armed*: it survives the fork server in order to kill them. If the supervisor is
+/// killed too, the kernel kills the process groups that are registered here.
 pub(super) struct OrphanGuard<'a> {
     /// Readable when the fork server has died.
     pub fork_server_exit: BorrowedFd<'a>,
@@ -46,13 +47,15 @@ impl<'a> OrphanGuard<'a> {
     /// Lets this process survive the fork server. Call it before starting a program.
     pub fn arm(&mut self) -> io::Result<()> {
         if !std::mem::replace(&mut self.is_armed, true) {
-            // A stopped supervisor has to continue to notice the death.
+            // Request SIGCONT, so that a stopped supervisor wakes up and notices that the fork
+            // server has died.
             set_parent_process_death_signal(Some(Signal::CONT))?;
         }
         Ok(())
     }
 
-    /// Lets this process, which has no children, die with the fork server. Exits if that is dead.
+    /// Makes this process die with the fork server, or exits if the fork server is already dead.
+    /// Call this only when there are no children.
     pub fn disarm(&mut self) -> io::Result<()> {
         if !std::mem::take(&mut self.is_armed) {
             return Ok(());
@@ -73,7 +76,8 @@ impl<'a> OrphanGuard<'a> {
 
     /// Registers the groups of these processes, and forgets the groups that have ended.
     pub fn register_groups(&mut self, processes: &[Pid]) {
-        // A listing may miss a live group, and dropping its entry would kill it.
+        // Probe each group instead of relying on `processes`. That list may miss a live group, and
+        // dropping the group's entry would kill it.
         self.found_groups.retain(|group, _| {
             Pid::from_raw(*group).is_some_and(|group| test_kill_process_group(group).is_ok())
         });
@@ -93,10 +97,11 @@ impl<'a> OrphanGuard<'a> {
     }
 }
 
-/// A pipe whose closing makes the kernel send SIGKILL to a process group.
+/// A pipe that makes the kernel send SIGKILL to a process group when it is closed.
 ///
-/// Both ends use signal-driven IO, with SIGKILL in place of SIGIO. The end that is closed first
-/// makes the other one ready. The kernel refers to the group itself, so a reused ID is safe.
+/// Both ends use signal-driven IO, with SIGKILL in place of SIGIO. Closing either end makes the
+/// other end ready, which triggers the signal. The kernel holds a reference to the group itself, so
+/// a reused group ID does no harm.
 struct KillOnClose([OwnedFd; 2]);
 
 impl KillOnClose {
@@ -111,7 +116,8 @@ impl KillOnClose {
         self.set_option(libc::F_SETOWN, -group.as_raw_pid());
     }
 
-    /// Ignores errors: the group may have ended, and tasks also run without this last resort.
+    /// Calls `fcntl` on both ends. Errors are ignored, because the group may have exited, and the
+    /// pipe is only a last resort.
     fn set_option(&self, command: i32, value: i32) {
         for end in &self.0 {
             // SAFETY: the descriptor is open, and these commands take an integer.

@@ -1,4 +1,5 @@
-//! Packs symbolic links, directories and large numbers of output files into one archive.
+//! Builds an archive of the task outputs that are not returned as separate files: symbolic links,
+//! directories, and regular files when there are too many of them.
 
 use std::io::{self, BufWriter, Read};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -13,7 +14,7 @@ use rustix::fs::{AtFlags, Mode, OFlags};
 use super::collect_outputs;
 use super::remove_tree;
 
-/// An archive of outputs, written in the directory of a slot.
+/// An output archive that is being written in a slot's directory.
 pub(super) struct OutputPack<'a> {
     slot: BorrowedFd<'a>,
     archive: Option<ArchiveWriter<BufWriter<SparseWriter>>>,
@@ -49,7 +50,7 @@ impl<'a> OutputPack<'a> {
         self.archive()?.add_link(name, target, attributes)
     }
 
-    /// Moves the archive into the store; none if nothing was added.
+    /// Moves the archive into the store. Returns `None` if nothing was added.
     pub fn finish(self, store: &ContentStore) -> io::Result<Option<FileRef>> {
         let Some(archive) = self.archive else {
             return Ok(None);
@@ -57,10 +58,10 @@ impl<'a> OutputPack<'a> {
         let file = archive.finish()?;
         let file = file.into_inner().map_err(io::IntoInnerError::into_error)?;
         drop(file.finish()?);
-        let found = rustix::fs::statat(self.slot, PACK_FILE, AtFlags::SYMLINK_NOFOLLOW)?;
+        let stat = rustix::fs::statat(self.slot, PACK_FILE, AtFlags::SYMLINK_NOFOLLOW)?;
         let digest: Digest =
-            collect_outputs::adopt(store, self.slot, PACK_FILE.as_bytes(), &found)?;
-        let bytes = found.st_size as u64;
+            collect_outputs::adopt(store, self.slot, PACK_FILE.as_bytes(), &stat)?;
+        let bytes = stat.st_size as u64;
         Ok(Some(FileRef { digest, bytes }))
     }
 

@@ -1,4 +1,5 @@
-//! Finds the filters of a task's pipelines, such as `tee` in `simulate | tee log`.
+//! Finds the filter processes in a task's shell pipelines, such as `tee` in `simulate | tee log`,
+//! so that they can be spared when the task is sent SIGTERM.
 //!
 //! SIGTERM would kill a filter before the upstream program has saved its checkpoint, so the
 //! snapshot would lack the program's last output. A filter needs no signal, because it exits at the
@@ -21,12 +22,12 @@ pub(super) fn find_filters(processes: &[Pid]) -> Vec<Pid> {
     let mut pipes: BTreeSet<Pipe> = savers.into_iter().flat_map(|saver| saver.outputs).collect();
     let mut filters = Vec::new();
     loop {
-        let is_fed = |stage: &mut Stage| stage.inputs.iter().any(|pipe| pipes.contains(pipe));
-        let found: Vec<Stage> = others.extract_if(.., is_fed).collect();
-        if found.is_empty() {
+        let reads_known_pipe = |stage: &mut Stage| stage.inputs.iter().any(|pipe| pipes.contains(pipe));
+        let downstream_stages: Vec<Stage> = others.extract_if(.., reads_known_pipe).collect();
+        if downstream_stages.is_empty() {
             return filters;
         }
-        for stage in found {
+        for stage in downstream_stages {
             filters.push(stage.pid);
             pipes.extend(stage.outputs);
         }
@@ -39,8 +40,8 @@ type Pipe = (u64, u64);
 /// A process and its pipes.
 struct Stage {
     pid: Pid,
-    /// The pipes read through standard input or by name. Other pipes are ignored, because a script
-    /// that captures a program's output is not a filter.
+    /// The process's standard input, if it is a pipe, and the named pipes that it reads. Other
+    /// pipes are ignored, because a script that captures a program's output is not a filter.
     inputs: Vec<Pipe>,
     outputs: Vec<Pipe>,
     may_save: bool,
@@ -64,7 +65,7 @@ impl Stage {
                 continue;
             };
             let is_named = fs::read_link(link.path()).is_ok_and(|target| target.is_absolute());
-            // The permissions of the link say how the file is open.
+            // The `/proc` link has write permission if the descriptor is open for writing.
             if link
                 .metadata()
                 .is_ok_and(|metadata| metadata.mode() & 0o200 != 0)
@@ -90,7 +91,8 @@ impl Stage {
             pid,
             inputs,
             outputs,
-            // A program that waits for the signal in a thread of its own blocks it.
+            // Count a blocked SIGTERM as handled, because a program blocks the signal to wait for
+            // it in a dedicated thread.
             may_save: (has_sigterm("SigCgt:") || has_sigterm("SigBlk:"))
                 && field("Name:").is_none_or(|name| !CATCHING_FILTERS.contains(&name)),
         }

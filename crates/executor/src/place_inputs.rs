@@ -1,4 +1,8 @@
-//! Places an attempt's inputs in its sandbox, and afterwards detects inputs that it has corrupted.
+//! Places a run's inputs in its sandbox. Large inputs may be hard links into the content store, so
+//! this module also checks afterwards whether the task has overwritten them.
+//!
+//! A made input is another task's output. A direct input comes from a `muster` command on the same
+//! host, bypassing the store. A tree is a large input directory that is unpacked once and reused.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,25 +33,26 @@ use super::slot_trees::TreePlaces;
 use super::unpack::{DirectoryAttributes, Selection, UnpackError, Unpacked, Unpacker};
 use super::{collect_outputs, direct_files};
 
-/// The name prefix of a call's inputs that only the function server reads, and never writes.
+/// The name prefix of internal inputs for function calls. Only the function server opens them, and
+/// never for writing.
 const SERVER_PREFIX: &str = ".muster-";
 
-/// The key of a file in the store: its digest and its use.
+/// Identifies a file in the store by its digest and by whether it is data or a program.
 type ObjectKey = (Digest, FileUse);
 
-/// Files of the store that the current run can reach.
+/// The store files that the current run can reach through hard links.
 #[derive(Debug, Default)]
 pub(super) struct StoreLinks {
-    /// Files to which the run has links, with their stamps from before.
+    /// Files that may be shared with other runs, with their metadata from before the run.
     linked: BTreeMap<ObjectKey, Option<Stamp>>,
     /// Files to which only this run has links.
     exclusive: BTreeMap<ObjectKey, ExclusiveLink>,
-    /// Contents that tasks have overwritten through an exclusive link. Later tasks get copies of them.
+    /// Files that a task has overwritten through an exclusive link. Later tasks get copies instead.
     overwritten: BTreeSet<Digest>,
 }
 
 impl StoreLinks {
-    /// Ends the exclusive use of files. Their names in the sandbox are removed.
+    /// Releases the exclusive links, so that other runs can use the files.
     pub fn release(&mut self) {
         self.exclusive.clear();
     }
@@ -60,7 +65,7 @@ pub(super) fn unpacking_failure(
     error: UnpackError,
 ) -> ExitReason {
     let name = input.name.clone();
-    let failed = |reason: String| ExitReason::StagingFailed {
+    let staging_failed = |reason: String| ExitReason::StagingFailed {
         name: input.name.clone(),
         reason,
     };
@@ -78,16 +83,16 @@ pub(super) fn unpacking_failure(
         UnpackError::Corrupt => {
             // Verifying removes the corrupt archive from the store, so that it is fetched again.
             let _ = store.verify(input.file.digest);
-            failed("its contents are corrupt".to_owned())
+            staging_failed("its contents are corrupt".to_owned())
         }
         UnpackError::Disk(error) if collect_outputs::is_no_space(&error) => ExitReason::NoSpace,
-        UnpackError::Disk(error) => failed(error.to_string()),
+        UnpackError::Disk(error) => staging_failed(error.to_string()),
     }
 }
 
 impl Sandbox {
-    /// Places the inputs of `run`, and creates the directories in the names of its inputs and outputs.
-    /// `umask` is that of its program.
+    /// Places the inputs of `run`, and creates the parent directories of its inputs and outputs.
+    /// `umask` is the task's umask.
     pub fn stage_inputs(
         &mut self,
         store: &ContentStore,
@@ -102,38 +107,39 @@ impl Sandbox {
         self.staged.clear();
         let levels = run.inputs.iter().map(|input| input.name.levels_up()).max();
         let levels = levels.unwrap_or(0);
-        let layered = self.mount_layer(store, run, levels)?;
-        let here = || RelPath::new(HERE).expect("the directory itself is a path");
-        (self.enter(levels)).map_err(|error| staging_failure(&here(), &error))?;
+        let overlay_inputs = self.mount_layer(store, run, levels)?;
+        let current_dir = || RelPath::new(HERE).expect("the directory itself is a path");
+        (self.enter(levels)).map_err(|error| staging_failure(&current_dir(), &error))?;
         let trees = InputTree::find_all(run);
-        let is_own = |input: &&InputFile| !trees.iter().any(|tree| tree.has(input));
-        let inputs = run.inputs.iter().filter(is_own);
+        let is_outside_trees = |input: &&InputFile| !trees.iter().any(|tree| tree.has(input));
+        let inputs = run.inputs.iter().filter(is_outside_trees);
         let is_archive = |input: &&InputFile| input.kind == InputKind::Archive;
         for input in inputs.clone().filter(|input| !is_archive(input)) {
-            let placed = self.create_parents(&input.name);
-            placed
-                .and_then(|()| self.place_input(store, run, input, layered))
+            let result = self.create_parents(&input.name);
+            result
+                .and_then(|()| self.place_input(store, run, input, overlay_inputs))
                 .map_err(|error| staging_failure(&input.name, &error))?;
         }
         self.place_direct_inputs(run)?;
         let (slot, work) = (self.slot.as_fd(), self.work.as_fd());
-        for tree in trees.iter().filter(|_| !layered.has_trees) {
+        for tree in trees.iter().filter(|_| !overlay_inputs.has_trees) {
             let places = TreePlaces { slot, work };
             (self.slot_trees).place(store, run, tree, places, &mut self.staged)?;
         }
-        // Archives come last: they may contain links, through which no other input may be placed.
+        // Unpack archives last, so that no input is written through a symbolic link from an
+        // archive.
         let mut unpacked = Vec::new();
         let made_names = BTreeSet::from_iter(run.made_inputs.iter().map(|made| made.name.as_str()));
-        let is_made = |name: &RelPath| {
+        let is_from_other_task = |name: &RelPath| {
             let name = name.as_str();
-            let mut tops = name.match_indices('/').map(|(at, _)| &name[..at]);
+            let mut ancestors = name.match_indices('/').map(|(index, _)| &name[..index]);
             made_names.contains(name)
                 || made_names.contains(HERE)
-                || tops.any(|top| made_names.contains(top))
+                || ancestors.any(|ancestor| made_names.contains(ancestor))
         };
         for input in inputs.clone().filter(is_archive) {
             unpacked.push(
-                self.unpack_archive(store, run, input, &|name| (!is_made(&name)).then_some(name))?,
+                self.unpack_archive(store, run, input, &|name| (!is_from_other_task(&name)).then_some(name))?,
             );
         }
         unpacked.extend(self.place_made_inputs(store, run, umask)?);
@@ -146,7 +152,8 @@ impl Sandbox {
         for name in names.chain(unpacked.iter().flat_map(|unpacked| &unpacked.names)) {
             self.staged.record(self.work.as_fd(), &name.as_bytes());
         }
-        // Directories get their times when nothing more is placed in them, the inner ones first.
+        // Set directory attributes last, innermost first, because adding an entry changes a
+        // directory's modification time.
         let directories = unpacked.iter().flat_map(|unpacked| &unpacked.directories);
         for directory in directories.rev() {
             directory
@@ -171,7 +178,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Completes the inputs that come from other tasks. Their separate files are already placed.
+    /// Unpacks the archived parts of other tasks' outputs. Their separate files have already been
+    /// placed.
     fn place_made_inputs(
         &self,
         store: &ContentStore,
@@ -197,7 +205,8 @@ impl Sandbox {
             }
         }
         for made in run.made_inputs.iter().filter(|made| made.overlay.is_none()) {
-            // A link may lead to an output that this run does not get.
+            // Check that the input exists, following symbolic links, because a link may point to an
+            // output that this run does not receive.
             rustix::fs::statat(&self.work, &*made.name.as_bytes(), AtFlags::empty())
                 .map_err(|_| ExitReason::InputMissing(made.name.clone()))?;
         }
@@ -212,7 +221,7 @@ impl Sandbox {
         Ok(placed)
     }
 
-    /// Unpacks the part of another task's archive of outputs that is an input of this run.
+    /// Unpacks the entries that this run needs from another task's output archive.
     fn unpack_made(
         &self,
         store: &ContentStore,
@@ -244,40 +253,41 @@ impl Sandbox {
         unpack_archive(store, run, self.work.as_fd(), input, select)
     }
 
-    /// Checks inputs that were modified after `staged_ms`, a wall-clock time. Removes files that no
-    /// longer match their digests from the store, and returns these digests.
+    /// Checks the linked inputs that may have been modified since `staged_ms`, a wall-clock time.
+    /// Removes corrupt files from the store, and returns their digests.
     ///
-    /// Some large inputs are links to the store's own read-only files. A task that changes the permissions, or runs as
-    /// root, can write to them, and can remove the name through which it did. So the files in the store are checked:
-    /// two system calls each, one of them for the permissions, which are repaired. A file is hashed if its seal is
-    /// broken and its stamp has changed or was too recent.
+    /// A task that runs as root or changes the permissions can write to a linked file, and then
+    /// delete its link. The check therefore looks at the store's files, not at the sandbox. It
+    /// costs two system calls per file, one of which repairs the permissions. A file is hashed only
+    /// if the store no longer considers it verified (sealed), and its metadata has changed or is
+    /// too recent to be trusted.
     pub fn find_corrupted_inputs(&mut self, store: &ContentStore, staged_ms: u64) -> Vec<Digest> {
         let links = &mut self.store_links;
-        let touched = links
+        let modified_links = links
             .exclusive
             .iter()
             .filter(|(_, link)| !link.is_untouched());
-        let touched: BTreeMap<&ObjectKey, &ExclusiveLink> = touched.collect();
-        for link in touched.values() {
+        let modified_links: BTreeMap<&ObjectKey, &ExclusiveLink> = modified_links.collect();
+        for link in modified_links.values() {
             remove_tree::clear_immutable(link.as_fd());
         }
-        for (digest, usage) in links.linked.keys().chain(touched.keys().copied()) {
-            // What cannot be repaired is noticed when it is placed again.
+        for (digest, usage) in links.linked.keys().chain(modified_links.keys().copied()) {
+            // Ignore errors, because the problem is detected when the file is next placed.
             let _ = store.repair_permissions(*digest, *usage);
         }
         let is_suspect = |(linked, before): &(&ObjectKey, &Option<Stamp>)| {
             if store.is_sealed(linked.0, linked.1) {
                 return false;
             }
-            let now = store.stamp(linked.0, linked.1);
-            let settled_ms = i128::from(staged_ms.saturating_sub(FILE_TIME_SLACK_MS));
-            let is_settled = |now: Stamp| now.mtime_ns / 1_000_000 < settled_ms;
-            now != **before || !now.is_some_and(is_settled)
+            let current_stamp = store.stamp(linked.0, linked.1);
+            let cutoff_ms = i128::from(staged_ms.saturating_sub(FILE_TIME_SLACK_MS));
+            let is_old_enough = |current_stamp: Stamp| current_stamp.mtime_ns / 1_000_000 < cutoff_ms;
+            current_stamp != **before || !current_stamp.is_some_and(is_old_enough)
         };
         let suspects = links.linked.iter().filter(is_suspect);
         let suspects = suspects.map(|(linked, _)| linked);
         let suspects: BTreeSet<Digest> = suspects
-            .chain(touched.into_keys())
+            .chain(modified_links.into_keys())
             .map(|name| name.0)
             .collect();
         let is_corrupted = |digest: &Digest| matches!(store.verify(*digest), Ok(false));
@@ -288,23 +298,24 @@ impl Sandbox {
         corrupted
     }
 
-    /// Places one input so that changes by the task stay in the sandbox. Small inputs are copied, and verified on the
-    /// way. Large ones with attributes of their own are private copies, which later runs of the slot use again.
+    /// Places one input so that the task's changes stay in the sandbox. Small inputs are verified
+    /// and copied. Large inputs with user-defined attributes get a private copy, which the slot
+    /// reuses for later runs.
     fn place_input(
         &mut self,
         store: &ContentStore,
         run: &RunSpec,
         input: &InputFile,
-        layered: Layered,
+        overlay_inputs: Layered,
     ) -> io::Result<()> {
         let FileRef { digest, bytes } = input.file;
         let usage = usage_of(input.kind);
         let name = path_of(&input.name);
         let is_small = bytes <= COPIED_BYTES_MAX;
-        let placed = match input.kind {
+        let result = match input.kind {
             _ if is_small => store.checkout(digest, &name, CheckoutMode::Copy, usage),
             // The overlay already provides the file.
-            InputKind::File(_) if layered.has_files => {
+            InputKind::File(_) if overlay_inputs.has_files => {
                 let stamp = store.stamp(digest, usage);
                 self.store_links.linked.insert((digest, usage), stamp);
                 return Ok(());
@@ -322,13 +333,13 @@ impl Sandbox {
                 self.place_link(store, input)
             }
         };
-        if let Err(ContentError::WrongDigest { .. }) = &placed {
+        if let Err(ContentError::WrongDigest { .. }) = &result {
             // Verifying removes the corrupt file from the store, so that it is fetched again.
             let _ = store.verify(digest);
         }
-        placed.map_err(io::Error::from)?;
+        result.map_err(io::Error::from)?;
         if let (InputKind::File(attributes), true) = (input.kind, is_small) {
-            // A copy already has the usual permissions.
+            // Skip `chmod` for mode 644, which a new copy already has.
             if attributes.mode == 0o644 {
                 rustix::fs::utimensat(
                     CWD,
@@ -343,7 +354,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Places a large file without attributes of its own, as a hard link to the store's file.
+    /// Hard-links a large file from the store. The input must not need its own permissions or
+    /// modification time.
     fn place_link(&mut self, store: &ContentStore, input: &InputFile) -> Result<(), ContentError> {
         let digest = input.file.digest;
         let usage = usage_of(input.kind);
@@ -364,7 +376,7 @@ impl Sandbox {
         let digest = input.file.digest;
         let usage = usage_of(input.kind);
         let is_shared = usage == FileUse::Data
-            && std::fs::metadata(store.path(digest)).is_ok_and(|found| found.nlink() > 1);
+            && std::fs::metadata(store.path(digest)).is_ok_and(|metadata| metadata.nlink() > 1);
         if !is_shared && !self.store_links.overwritten.contains(&digest) {
             match store.checkout_exclusive(digest, &path_of(&input.name), usage) {
                 Ok(Some(link)) => {
@@ -393,7 +405,7 @@ impl Sandbox {
         copies.map_or(Ok(()), |copies| copies.place_copy(store, work, input))
     }
 
-    /// Creates the directories that a name in the working directory needs.
+    /// Creates the parent directories of `name` in the working directory.
     pub(super) fn create_parents(&self, name: &RelPath) -> io::Result<()> {
         create_parents(self.work.as_fd(), name)
     }
@@ -419,7 +431,7 @@ fn with_usual_modes(run: &RunSpec, umask: Mode) -> Cow<'_, RunSpec> {
     Cow::Owned(run)
 }
 
-/// Applies `umask` to an output's mode if that is a default mode, which is reported unmasked.
+/// Applies `umask` to the modes 666 and 777, which outputs use to mean "default permissions".
 pub(super) fn usual_mode(mode: u16, umask: Mode) -> u16 {
     if matches!(mode, 0o666 | 0o777) {
         mode & !(umask.as_raw_mode() as u16)
@@ -432,13 +444,13 @@ pub(super) fn usual_mode(mode: u16, umask: Mode) -> u16 {
 pub(super) fn create_directory(dir: BorrowedFd<'_>, name: &[u8]) -> Result<(), Errno> {
     let mode = Mode::from_raw_mode(0o755);
     rustix::fs::mkdirat(dir, name, mode)?;
-    // Some file systems have no permissions.
+    // Ignore errors, because some file systems do not support permissions.
     rustix::fs::chmodat(dir, name, mode, AtFlags::empty()).ok();
     Ok(())
 }
 
-/// Creates the directories that a name needs. Stops at a symbolic link, which an archive may
-/// have brought, and which may lead out of the sandbox.
+/// Creates the parent directories of `name`. Stops at a symbolic link, because a link from an
+/// archive may point out of the sandbox.
 pub(super) fn create_parents(dir: BorrowedFd<'_>, name: &RelPath) -> io::Result<()> {
     let name = name.as_bytes();
     for (slash, _) in name.iter().enumerate().filter(|(_, byte)| **byte == b'/') {
@@ -449,8 +461,8 @@ pub(super) fn create_parents(dir: BorrowedFd<'_>, name: &RelPath) -> io::Result<
         match create_directory(dir, directory) {
             Ok(()) => {}
             Err(Errno::EXIST) => {
-                let found = rustix::fs::statat(dir, directory, AtFlags::SYMLINK_NOFOLLOW)?;
-                if FileType::from_raw_mode(found.st_mode) == FileType::Symlink {
+                let stat = rustix::fs::statat(dir, directory, AtFlags::SYMLINK_NOFOLLOW)?;
+                if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink {
                     break;
                 }
             }
@@ -491,8 +503,8 @@ fn unpack_with(
 }
 
 impl DirectoryAttributes {
-    /// Sets the directory's mode and times. Its path has no link: the unpacker has opened each
-    /// component, and nothing replaces a directory.
+    /// Sets the directory's mode and times. Using the path is safe, because the unpacker has
+    /// checked that no component is a symbolic link, and directories are never replaced.
     pub(super) fn apply(&self, work: BorrowedFd<'_>) -> io::Result<()> {
         let name = self.name.as_bytes();
         let mode = Mode::from_raw_mode(u32::from(self.attributes.mode) & 0o777);
@@ -503,12 +515,12 @@ impl DirectoryAttributes {
     }
 }
 
-/// Returns the path of a name as the file system has it.
+/// Decodes `name` into a file system path.
 pub(super) fn path_of(name: &RelPath) -> PathBuf {
     OsString::from(OsStr::from_bytes(&name.as_bytes())).into()
 }
 
-/// Gives a file, relative to this process's working directory, its permissions and time.
+/// Sets a file's permissions and modification time. `name` is relative to the current directory.
 pub(super) fn set_attributes(name: &std::path::Path, attributes: FileAttributes) -> io::Result<()> {
     let mode = Mode::from_raw_mode(u32::from(attributes.mode) & 0o777);
     rustix::fs::chmodat(CWD, name, mode, AtFlags::empty())?;
@@ -517,7 +529,7 @@ pub(super) fn set_attributes(name: &std::path::Path, attributes: FileAttributes)
     Ok(())
 }
 
-/// Returns how the store's file of an input is used.
+/// Returns whether an input is checked out of the store as data or as a program.
 pub(super) fn usage_of(kind: InputKind) -> FileUse {
     match kind {
         InputKind::Program => FileUse::Program,
@@ -538,5 +550,5 @@ pub(super) fn staging_failure(name: &RelPath, error: &io::Error) -> ExitReason {
 /// The maximum number of digests in `StoreLinks::overwritten`. Each costs at most one copy.
 const OVERWRITTEN_MAX: usize = 1_024;
 
-/// The lag of file times behind the clock: one tick of a kernel that ticks a hundred times a second.
+/// How far file timestamps can lag behind the clock: one kernel tick at 100 Hz.
 pub(super) const FILE_TIME_SLACK_MS: u64 = 10;

@@ -1,4 +1,6 @@
-//! Moves the outputs of earlier steps from their staging directories over a sandbox's inputs.
+//! Merges the outputs of earlier workflow steps into a sandbox. Each earlier task's files, called
+//! an overlay (unrelated to overlay mounts), first arrive in a staging directory. They are then
+//! moved to their final paths, replacing any inputs there. The latest step wins.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -16,7 +18,7 @@ use super::place_inputs::create_directory;
 use super::remove_tree::remove_at;
 use super::sandbox::open_directory;
 
-/// Files of one predecessor that are in a staging directory.
+/// One earlier task's files in their staging directory.
 pub(super) struct StagedOverlay<'a> {
     pub overlay: &'a Overlay,
     pub producer: TaskId,
@@ -26,8 +28,8 @@ pub(super) struct StagedOverlay<'a> {
 /// Moves the staged files to their targets below `work`, and returns the targets.
 ///
 /// If tasks of the same step have written different versions of a file, the sandbox gets none of
-/// them. The task's standard error says so. The task still runs, because such a file is usually a
-/// by-product that it does not read, for example `Rplots.pdf`.
+/// them, and a warning goes to the task's standard error. The task still runs, because the file is
+/// usually a by-product that it does not read, for example `Rplots.pdf`.
 pub(super) fn place_overlays(
     work: BorrowedFd<'_>,
     overlays: &[StagedOverlay<'_>],
@@ -47,11 +49,11 @@ pub(super) fn place_overlays(
         let (source, destination) = (Entry::open(work, name)?, Entry::open(work, target)?);
         match find_conflicting_producer(work, &source, &versions[1..])? {
             None => source.move_to(&destination)?,
-            Some(rival) => {
+            Some(other_producer) => {
                 destination.remove()?;
                 writeln!(
                     io::stderr(),
-                    "muster: warning: {} and {rival} have written different versions of {}, so this task gets neither",
+                    "muster: warning: {} and {other_producer} have written different versions of {}, so this task gets neither",
                     first.producer,
                     escape_control(target.as_str())
                 )?;
@@ -64,7 +66,7 @@ pub(super) fn place_overlays(
     Ok(versions.into_keys().collect())
 }
 
-/// Returns the producer of the first of the `others` that differs from `file`.
+/// Compares `file` with `others`, and returns the task that produced the first differing version.
 fn find_conflicting_producer(
     work: BorrowedFd<'_>,
     file: &Entry,
@@ -81,7 +83,7 @@ fn find_conflicting_producer(
     Ok(None)
 }
 
-/// A name in a directory of the sandbox.
+/// A directory entry in the sandbox, which need not exist.
 struct Entry {
     parent: OwnedFd,
     name: CString,
@@ -139,7 +141,7 @@ impl Entry {
     fn kind(&self) -> io::Result<Option<FileType>> {
         match rustix::fs::statat(&self.parent, &*self.name, AtFlags::SYMLINK_NOFOLLOW) {
             Err(Errno::NOENT) => Ok(None),
-            found => Ok(Some(FileType::from_raw_mode(found?.st_mode))),
+            stat => Ok(Some(FileType::from_raw_mode(stat?.st_mode))),
         }
     }
 

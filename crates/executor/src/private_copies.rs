@@ -26,11 +26,11 @@ use muster_store::content::times_of;
 
 /// The private copies of one slot.
 pub(super) struct PrivateCopies {
-    /// The directory of the slot.
     slot: OwnedFd,
     dir: OwnedFd,
     copies: BTreeMap<CopyKey, PrivateCopy>,
-    /// The copies that were removed after a single run.
+    /// Keys of the copies that were removed after a single use. A copy that is requested again
+    /// counts as reused.
     used_once: BTreeSet<CopyKey>,
     runs: u64,
 }
@@ -88,7 +88,7 @@ impl PrivateCopies {
         })
     }
 
-    /// Starts counting another run.
+    /// Advances the run counter, which orders copies by last use.
     pub fn begin_run(&mut self) {
         self.runs += 1;
     }
@@ -103,106 +103,108 @@ impl PrivateCopies {
         sandbox: BorrowedFd<'_>,
         input: &InputFile,
     ) -> Result<(), ContentError> {
-        let name = CopyKey::of(input);
-        let is_reused = self.copies.contains_key(&name) || self.used_once.remove(&name);
-        if !self.is_unchanged(name) {
-            self.remove(name)?;
-            self.create_copy(store, name, input.file.bytes)?;
+        let key = CopyKey::of(input);
+        let is_reused = self.copies.contains_key(&key) || self.used_once.remove(&key);
+        if !self.is_unchanged(key) {
+            self.remove(key)?;
+            self.create_copy(store, key, input.file.bytes)?;
         }
-        let file = file_name(name);
+        let file = file_name(key);
         let target = path_of(&input.name);
         match rustix::fs::linkat(&self.dir, &file, sandbox, &target, AtFlags::empty()) {
             Err(errno) if cannot_link(&errno.into()) => {
-                // Without hard links the run takes the copy itself, and the next run gets a new one.
-                self.copies.remove(&name);
+                // The file system has no hard links, so move the copy into the sandbox. The next
+                // run makes a new copy.
+                self.copies.remove(&key);
                 return Ok(rustix::fs::renameat(&self.dir, &file, sandbox, &target)?);
             }
-            linked => linked?,
+            result => result?,
         }
         let copy = PrivateCopy {
             bytes: input.file.bytes,
             last_run: self.runs,
             is_reused,
-            state: CopyState::InUse(self.stat(name).map_err(io::Error::from)?),
+            state: CopyState::InUse(self.stat(key).map_err(io::Error::from)?),
         };
-        self.copies.insert(name, copy);
+        self.copies.insert(key, copy);
         Ok(())
     }
 
-    /// Removes the copies that the last run has changed, then the least recently used ones beyond the limits. Call
-    /// [`record_attributes`](Self::record_attributes) when the sandbox is empty.
+    /// Removes the copies that the last run has changed, then evicts the least recently used copies
+    /// until the limits are met. Afterwards, empty the sandbox and call
+    /// [`record_attributes`](Self::record_attributes).
     pub fn reclaim(&mut self) -> io::Result<()> {
         if self.copies.is_empty() {
             return Ok(());
         }
-        let mut touched = Vec::new();
-        for (name, copy) in &mut self.copies {
+        let mut modified_keys = Vec::new();
+        for (key, copy) in &mut self.copies {
             let CopyState::InUse(before) = &copy.state else {
                 continue;
             };
-            let now = rustix::fs::statat(&self.dir, file_name(*name), AtFlags::SYMLINK_NOFOLLOW);
-            if now.is_ok_and(|now| is_same(before, &now)) {
+            let current = rustix::fs::statat(&self.dir, file_name(*key), AtFlags::SYMLINK_NOFOLLOW);
+            if current.is_ok_and(|current| is_same(before, &current)) {
                 copy.state = CopyState::Returned;
             } else {
-                touched.push(*name);
+                modified_keys.push(*key);
             }
         }
-        touched.into_iter().try_for_each(|name| self.remove(name))?;
+        modified_keys.into_iter().try_for_each(|key| self.remove(key))?;
         self.remove_used_once()?;
         if sandbox::free_bytes(self.dir.as_fd())? < self.bytes() {
             // Free space is scarce, so drop all copies.
             let copies: Vec<CopyKey> = self.copies.keys().copied().collect();
-            return copies.into_iter().try_for_each(|name| self.remove(name));
+            return copies.into_iter().try_for_each(|key| self.remove(key));
         }
         while self.copies.len() > COUNT_MAX || self.bytes() > BYTES_MAX {
             let unused = self
                 .copies
                 .iter()
                 .filter(|(_, copy)| copy.last_run < self.runs);
-            let Some((name, _)) = unused.min_by_key(|(_, copy)| copy.last_run) else {
+            let Some((key, _)) = unused.min_by_key(|(_, copy)| copy.last_run) else {
                 break;
             };
-            let name = *name;
-            self.remove(name)?;
+            let key = *key;
+            self.remove(key)?;
         }
         Ok(())
     }
 
-    /// Removes the copies that were used only once, except by the latest run. Most tasks have their
-    /// own inputs, and memory that is freed promptly is cheaper to fill again.
+    /// Removes the copies that were used by only one earlier run. Most inputs are never reused, and
+    /// memory that is freed promptly is cheaper to fill again.
     fn remove_used_once(&mut self) -> io::Result<()> {
         if self.used_once.len() > USED_ONCE_MAX {
             self.used_once.clear();
         }
         let copies = self.copies.iter();
         let unused = copies.filter(|(_, copy)| !copy.is_reused && copy.last_run < self.runs);
-        for name in Vec::from_iter(unused.map(|(name, _)| *name)) {
-            self.used_once.insert(name);
-            self.remove(name)?;
+        for key in Vec::from_iter(unused.map(|(key, _)| *key)) {
+            self.used_once.insert(key);
+            self.remove(key)?;
         }
         Ok(())
     }
 
-    /// Records the attributes of returned copies. Starts over if the task has moved or replaced the directory of the
-    /// copies.
+    /// Records the attributes of the `Returned` copies, making them idle. Discards all copies if
+    /// the task has moved or replaced their directory.
     pub fn record_attributes(&mut self) -> io::Result<()> {
         remove_tree::clear_immutable(self.dir.as_fd());
-        let own = rustix::fs::fstat(&self.dir)?;
-        let found = remove_tree::stat_entry(self.slot.as_fd(), COPIES_DIR);
-        if !found.is_ok_and(|found| (found.st_dev, found.st_ino) == (own.st_dev, own.st_ino)) {
+        let open_dir_stat = rustix::fs::fstat(&self.dir)?;
+        let path_stat = remove_tree::stat_entry(self.slot.as_fd(), COPIES_DIR);
+        if !path_stat.is_ok_and(|path_stat| (path_stat.st_dev, path_stat.st_ino) == (open_dir_stat.st_dev, open_dir_stat.st_ino)) {
             self.copies.clear();
-            if own.st_nlink > 0 {
+            if open_dir_stat.st_nlink > 0 {
                 remove_tree::remove_contents(self.dir.as_fd())?;
             }
             remove_tree::remove_at(self.slot.as_fd(), COPIES_DIR)?;
             self.dir = create_directory(self.slot.as_fd())?;
             return Ok(());
         }
-        for (name, copy) in &mut self.copies {
+        for (key, copy) in &mut self.copies {
             if let CopyState::Returned = copy.state {
                 copy.state = CopyState::Idle(rustix::fs::statat(
                     &self.dir,
-                    file_name(*name),
+                    file_name(*key),
                     AtFlags::SYMLINK_NOFOLLOW,
                 )?);
             }
@@ -210,59 +212,60 @@ impl PrivateCopies {
         Ok(())
     }
 
-    /// Returns whether there is a copy that has not changed since its attributes were last read. Tasks can reach the
-    /// copies.
-    fn is_unchanged(&self, name: CopyKey) -> bool {
-        match self.copies.get(&name).map(|copy| &copy.state) {
+    /// Returns whether the copy exists and has not changed since its attributes were last read.
+    /// Even idle copies need this check, because tasks can access their directory.
+    fn is_unchanged(&self, key: CopyKey) -> bool {
+        match self.copies.get(&key).map(|copy| &copy.state) {
             Some(CopyState::Idle(before) | CopyState::InUse(before)) => {
-                self.stat(name).is_ok_and(|now| is_same(before, &now))
+                self.stat(key).is_ok_and(|current| is_same(before, &current))
             }
             Some(CopyState::Returned) | None => false,
         }
     }
 
-    fn stat(&self, name: CopyKey) -> Result<Stat, Errno> {
-        rustix::fs::statat(&self.dir, file_name(name), AtFlags::SYMLINK_NOFOLLOW)
+    fn stat(&self, key: CopyKey) -> Result<Stat, Errno> {
+        rustix::fs::statat(&self.dir, file_name(key), AtFlags::SYMLINK_NOFOLLOW)
     }
 
     /// Creates a copy. If the disk is full, the copies that the current run does not use are removed first.
     fn create_copy(
         &mut self,
         store: &ContentStore,
-        name: CopyKey,
+        key: CopyKey,
         bytes: u64,
     ) -> Result<(), ContentError> {
-        match self.copy_from_store(store, name) {
+        match self.copy_from_store(store, key) {
             Err(ContentError::Full(_)) => {}
-            copied => return copied,
+            result => return result,
         }
         tracing::debug!(
             bytes,
             "not enough disk space for an input; deleting the copies of other inputs"
         );
         self.drop_idle()?;
-        self.copy_from_store(store, name)
+        self.copy_from_store(store, key)
     }
 
     /// Removes all copies that the current run does not use.
     pub fn drop_idle(&mut self) -> io::Result<()> {
         let is_idle = |copy: &PrivateCopy| !matches!(copy.state, CopyState::InUse(_));
-        let others = self.copies.iter().filter(|(_, copy)| is_idle(copy));
-        let others: Vec<CopyKey> = others.map(|(name, _)| *name).collect();
-        others.into_iter().try_for_each(|name| self.remove(name))
+        let idle_copies = self.copies.iter().filter(|(_, copy)| is_idle(copy));
+        let idle_copies: Vec<CopyKey> = idle_copies.map(|(key, _)| *key).collect();
+        idle_copies.into_iter().try_for_each(|key| self.remove(key))
     }
 
-    fn copy_from_store(&self, store: &ContentStore, name: CopyKey) -> Result<(), ContentError> {
-        let usage = if name.is_executable {
+    fn copy_from_store(&self, store: &ContentStore, key: CopyKey) -> Result<(), ContentError> {
+        let usage = if key.is_executable {
             FileUse::Program
         } else {
             FileUse::Data
         };
-        let file = file_name(name);
-        // By descriptor, because a task may have replaced the slot's path by a link.
+        let file = file_name(key);
+        // Go through the descriptor, because a task may have replaced the slot's path with a
+        // symbolic link.
         let path = format!("/proc/self/fd/{}/{file}", self.dir.as_raw_fd());
-        store.checkout(name.digest, path.as_ref(), CheckoutMode::Copy, usage)?;
-        if let Some(attributes) = name.attributes {
+        store.checkout(key.digest, path.as_ref(), CheckoutMode::Copy, usage)?;
+        if let Some(attributes) = key.attributes {
             let mode = Mode::from_raw_mode(u32::from(attributes.mode) & 0o777);
             rustix::fs::chmodat(&self.dir, &file, mode, AtFlags::empty())
                 .map_err(io::Error::from)?;
@@ -271,30 +274,31 @@ impl PrivateCopies {
                 .map_err(io::Error::from)?;
             return Ok(());
         }
-        // Backdates the copy, so that any later write changes its time stamp, even within the same tick of the clock.
-        let before = Timespec {
+        // Backdate the copy, so that any later write changes its timestamp, even within the same
+        // clock tick.
+        let backdated_time = Timespec {
             tv_sec: wall_ms() as i64 / 1_000 - 1,
             tv_nsec: 0,
         };
         let times = Timestamps {
-            last_access: before,
-            last_modification: before,
+            last_access: backdated_time,
+            last_modification: backdated_time,
         };
         rustix::fs::utimensat(&self.dir, &file, &times, AtFlags::SYMLINK_NOFOLLOW)
             .map_err(io::Error::from)?;
         Ok(())
     }
 
-    fn remove(&mut self, name: CopyKey) -> io::Result<()> {
-        self.copies.remove(&name);
-        // The task may have replaced the copy with a directory or anything else.
-        remove_tree::remove_at(self.dir.as_fd(), &CString::new(file_name(name))?)
+    fn remove(&mut self, key: CopyKey) -> io::Result<()> {
+        self.copies.remove(&key);
+        // Remove recursively, because the task may have replaced the copy with a directory.
+        remove_tree::remove_at(self.dir.as_fd(), &CString::new(file_name(key))?)
     }
 
-    /// Returns the bytes of all copies.
+    /// Returns the total size of all copies.
     pub fn bytes(&self) -> u64 {
-        let each = self.copies.values().map(|copy| copy.bytes);
-        each.fold(0, u64::saturating_add)
+        let sizes = self.copies.values().map(|copy| copy.bytes);
+        sizes.fold(0, u64::saturating_add)
     }
 }
 
@@ -312,7 +316,8 @@ fn file_name(key: CopyKey) -> String {
     }
 }
 
-/// Returns whether a file has not been written, linked or unlinked, nor changed in its attributes.
+/// Returns whether two `stat` results show the same file, with no write, link or attribute change
+/// in between.
 fn is_same(a: &Stat, b: &Stat) -> bool {
     let stamp = |stat: &Stat| {
         (

@@ -1,5 +1,6 @@
-//! Starts fork servers from a dedicated thread, because Linux sends the parent-death signal when
-//! the *thread* that started a process exits.
+//! Spawns the fork server, the helper process from which a worker's slot supervisors and tasks
+//! descend. A dedicated, long-lived thread spawns it, because Linux sends the parent-death signal
+//! when the *thread* that started a process exits.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -21,8 +22,8 @@ pub(super) struct ProcessStarter {
 /// The standard input for a new process, and the channel on which to return the process.
 type Request = (OwnedFd, SyncSender<io::Result<Child>>);
 
-/// A fork server process. Dropping this value kills its supervisors with all processes of tasks, and returns when they are
-/// dead.
+/// A fork server process. Dropping this value kills its supervisors and their tasks, and blocks
+/// until they are dead.
 #[derive(Debug)]
 pub(super) struct ServerProcess {
     link: Option<OwnedFd>,
@@ -35,11 +36,12 @@ impl ProcessStarter {
         let (requests, receiver) = sync_channel::<Request>(1);
         let thread = thread::Builder::new().name("fork server".to_owned());
         let thread = thread.spawn(move || {
-            for (stdin, started) in receiver {
+            for (stdin, reply_sender) in receiver {
                 let process = program.stdin(stdin).stdout(Stdio::null()).spawn();
-                // Otherwise the command would keep the other end of the socket open.
+                // Reset standard input, so that the `Command` does not keep the child's end of the
+                // socket open.
                 program.stdin(Stdio::null());
-                if started.send(process).is_err() {
+                if reply_sender.send(process).is_err() {
                     return;
                 }
             }
@@ -53,11 +55,11 @@ impl ProcessStarter {
     /// Starts a fork server.
     pub fn start(&self) -> io::Result<ServerProcess> {
         let (local, remote) = socket_pair(SocketType::SEQPACKET)?;
-        let (sender, started) = sync_channel(1);
+        let (sender, reply_receiver) = sync_channel(1);
         let requests = self.requests.as_ref().ok_or(io::ErrorKind::NotConnected)?;
-        let sent = requests.send((remote, sender));
-        sent.map_err(|_| io::ErrorKind::NotConnected)?;
-        let process = started.recv().map_err(io::Error::other)??;
+        let send_result = requests.send((remote, sender));
+        send_result.map_err(|_| io::ErrorKind::NotConnected)?;
+        let process = reply_receiver.recv().map_err(io::Error::other)??;
         Ok(ServerProcess {
             link: Some(local),
             process,
@@ -69,7 +71,6 @@ impl Drop for ProcessStarter {
     fn drop(&mut self) {
         self.requests = None;
         if let Some(thread) = self.thread.take() {
-            // The thread has no result.
             let _ = thread.join();
         }
     }
@@ -89,7 +90,7 @@ impl ServerProcess {
 
 impl Drop for ServerProcess {
     fn drop(&mut self) {
-        // Closing the socket ends the fork server, after it has killed the supervisors.
+        // Closing the socket makes the fork server kill the supervisors and exit.
         self.link = None;
         let _ = self.process.wait();
     }

@@ -18,22 +18,23 @@ pub(super) fn list_descendants() -> io::Result<Vec<Pid>> {
     ProcessTable::open()?.visit_descendants(getpid(), |_| {})
 }
 
-/// Returns up to `count_max` different names of the descendants of this process.
+/// Returns up to `count_max` distinct command names from among this process's descendants.
 pub(super) fn name_descendants(count_max: usize) -> io::Result<Vec<String>> {
     let name = |process: Pid| {
         let name = fs::read(format!("/proc/{}/comm", process.as_raw_pid())).ok()?;
         let name = String::from_utf8_lossy(name.trim_ascii_end());
         Some(name.replace(char::is_control, "?"))
     };
-    // Only the first generations are read: a task may start processes as fast as they are listed.
+    // Read only children and grandchildren, because a task may start processes as fast as they are
+    // listed.
     let table = ProcessTable::open()?;
     let children = table.list_children(getpid())?;
-    let below = children.iter().take(count_max);
-    let below = below.flat_map(|child| table.list_children(*child).unwrap_or_default());
+    let grandchildren = children.iter().take(count_max);
+    let grandchildren = grandchildren.flat_map(|child| table.list_children(*child).unwrap_or_default());
     let processes = children
         .iter()
         .copied()
-        .chain(below)
+        .chain(grandchildren)
         .take(NAMED_PROCESSES_MAX);
     let names: BTreeSet<String> = processes.filter_map(name).collect();
     Ok(names.into_iter().take(count_max).collect())
@@ -47,8 +48,8 @@ pub(super) fn list_children() -> io::Result<Vec<Pid>> {
     ProcessTable::open()?.list_children(getpid())
 }
 
-/// Sends SIGKILL to the descendants of `root`. It may miss one whose parent exits meanwhile, so a
-/// subreaper repeats the call until it has no children.
+/// Sends SIGKILL to the descendants of `root`. A process may be missed if its parent exits during
+/// the call, so a subreaper should repeat the call until it has no children.
 pub(super) fn kill_descendants(root: Pid) -> io::Result<()> {
     kill_trees(ProcessTable::open()?.list_children(root)?)
 }
@@ -81,9 +82,9 @@ pub(super) fn signal_trees(roots: Vec<Pid>, signal: Signal) -> io::Result<()> {
 /// not signalled. Processes in `spared` are skipped; if there are any, the rest are signalled
 /// individually.
 pub(super) fn terminate_descendants(spared: &[Pid]) -> io::Result<()> {
-    let mut known = BTreeSet::new();
+    let mut seen_keys = BTreeSet::new();
     let mut targets = Vec::new();
-    // The second listing finds the processes whose parents have exited during the first.
+    // List twice, to find processes that were reparented during the first listing.
     for _ in 0..2 {
         ProcessTable::open()?.visit_descendants(getpid(), |process| {
             let target = if spared.is_empty() {
@@ -91,7 +92,7 @@ pub(super) fn terminate_descendants(spared: &[Pid]) -> io::Result<()> {
             } else {
                 SignalTarget::Process(process)
             };
-            if !spared.contains(&process) && known.insert(target.key()) {
+            if !spared.contains(&process) && seen_keys.insert(target.key()) {
                 targets.push(target);
             }
         })?;
@@ -102,16 +103,16 @@ pub(super) fn terminate_descendants(spared: &[Pid]) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the process group of a task's process; `None` if the process is gone, or if the group is
-/// that of this process or of the fork server.
+/// Returns the process group of a task's process. Returns `None` if the process is gone, or if it
+/// shares a group with Muster's own processes.
 pub(super) fn find_task_group(process: Pid) -> Option<Pid> {
     // SAFETY: system calls without pointers.
-    let (group, own) = unsafe {
+    let (group, our_groups) = unsafe {
         let group = libc::getpgid(process.as_raw_pid());
         (group, [libc::getpgrp(), libc::getsid(0)])
     };
-    // To `kill`, the group 1 means all processes.
-    if group <= 1 || own.contains(&group) {
+    // Exclude group 1, because `kill(-1)` would signal every process.
+    if group <= 1 || our_groups.contains(&group) {
         return None;
     }
     Pid::from_raw(group).filter(|group| !job_membership::is_job_group(*group))
@@ -138,7 +139,7 @@ impl SignalTarget {
     }
 
     fn send(self, signal: Signal) {
-        // The target may have exited.
+        // Ignore errors, because the target may already have exited.
         let _ = match self {
             Self::Group(group) => kill_process_group(group, signal),
             Self::Process(process) => kill_process(process, signal),
@@ -146,11 +147,11 @@ impl SignalTarget {
     }
 }
 
-/// A source of the children of processes.
+/// A way to look up a process's children.
 enum ProcessTable {
     /// The files `/proc/PID/task/TID/children`.
     ChildrenFiles,
-    /// All processes by their parents, for kernels without `CONFIG_PROC_CHILDREN`.
+    /// A map from parent PID to children, for kernels without `CONFIG_PROC_CHILDREN`.
     Snapshot(BTreeMap<i32, Vec<Pid>>),
 }
 
@@ -188,18 +189,19 @@ impl ProcessTable {
 
     /// Visits `roots` and their descendants, each before its children are listed. Returns them all.
     fn visit_trees(&self, roots: Vec<Pid>, mut visit: impl FnMut(Pid)) -> Vec<Pid> {
-        let mut found = roots;
-        // The youngest come first: a process that forks and exits in a loop is soon gone.
-        found.iter().rev().copied().for_each(&mut visit);
-        let mut at = 0;
-        while let Some(&process) = found.get(at) {
+        let mut processes = roots;
+        // Visit the newest roots first, to catch a process that forks and exits in a loop before it
+        // is gone.
+        processes.iter().rev().copied().for_each(&mut visit);
+        let mut index = 0;
+        while let Some(&process) = processes.get(index) {
             // A process that has exited meanwhile has no children.
             let children = self.list_children(process).unwrap_or_default();
             children.iter().copied().for_each(&mut visit);
-            found.extend(children);
-            at += 1;
+            processes.extend(children);
+            index += 1;
         }
-        found
+        processes
     }
 
     /// Lists the children of all threads of a process.
@@ -218,12 +220,13 @@ impl ProcessTable {
     }
 }
 
-/// Returns the text of a file in `/proc`; an empty one if its process has ended. Such a file has no
-/// length, so `fs::read_to_string` would read it in many small parts.
+/// Reads a file in `/proc`, returning an empty string if the process has exited. Avoids
+/// `fs::read_to_string`, which would make many small reads because `/proc` files report a length of
+/// zero.
 pub(super) fn read_proc_file(path: impl AsRef<Path>) -> String {
     let mut text = String::with_capacity(4096);
-    let read = fs::File::open(path).and_then(|file| file.take(u64::MAX).read_to_string(&mut text));
-    read.map_or_else(|_| String::new(), |_| text)
+    let result = fs::File::open(path).and_then(|file| file.take(u64::MAX).read_to_string(&mut text));
+    result.map_or_else(|_| String::new(), |_| text)
 }
 
 fn read_parent(process: Pid) -> Option<i32> {
@@ -258,10 +261,10 @@ mod tests {
         let expected = [Pid::from_child(&shell), grandchild.expect("a PID")];
 
         for table in [ProcessTable::open(), ProcessTable::take_snapshot()] {
-            let found = table.and_then(|table| table.visit_descendants(getpid(), |_| {}));
-            let mut found = found.expect("listed");
-            found.retain(|process| expected.contains(process));
-            assert_eq!(found, expected);
+            let processes = table.and_then(|table| table.visit_descendants(getpid(), |_| {}));
+            let mut processes = processes.expect("listed");
+            processes.retain(|process| expected.contains(process));
+            assert_eq!(processes, expected);
         }
         shell.wait().expect("it exits at the end of its input");
     }

@@ -1,4 +1,5 @@
-//! Removes directory trees that tasks leave behind, by descriptor and without following links.
+//! Removes directory trees that tasks leave behind. The trees are untrusted, so the code works
+//! through directory descriptors and never follows symbolic links.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -31,15 +32,14 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes the entry `name` of the directory `parent`, with its contents if it is a directory. A missing entry is no
-/// error.
+/// Removes `name` from `parent`, recursively if it is a directory. A missing entry is not an error.
 ///
 /// # Errors
 /// See [`remove_contents`].
 pub(super) fn remove_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     match unlink(parent, name) {
         Err(Errno::ISDIR | Errno::PERM) => {}
-        removed => return Ok(removed?),
+        result => return Ok(result?),
     }
     let Some(top) = open_for_removal(parent, name)? else {
         return Ok(());
@@ -48,12 +48,12 @@ pub(super) fn remove_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     remove_directory(parent, name)
 }
 
-/// Removes everything in the directory `top`, at any depth, with at most [`DEPTH_MAX`] descriptors.
+/// Recursively empties the directory `top`, keeping at most [`DEPTH_MAX`] descriptors open.
 ///
-/// Mounts are detached and never entered, because their contents belong to others.
+/// Mounts are detached rather than emptied, because their contents are not part of the tree.
 ///
 /// # Errors
-/// Fails if this process may not remove an entry. Also fails on an IO error.
+/// Fails if an entry cannot be listed or removed.
 pub(super) fn remove_contents(top: BorrowedFd<'_>) -> io::Result<()> {
     let mut levels = vec![OpenDirectory::new(
         top.try_clone_to_owned()?,
@@ -64,31 +64,33 @@ pub(super) fn remove_contents(top: BorrowedFd<'_>) -> io::Result<()> {
         let Some(level) = levels.last_mut() else {
             return Ok(());
         };
-        let here = &level.fd;
+        let current_dir = &level.fd;
         if level.subdirectories.is_empty() {
-            level.subdirectories = remove_files(here.as_fd())?;
+            level.subdirectories = remove_files(current_dir.as_fd())?;
         }
         let Some(name) = level.subdirectories.pop() else {
-            let done = levels.pop().map(|level| level.name).unwrap_or_default();
+            let emptied_name = levels.pop().map(|level| level.name).unwrap_or_default();
             if let Some(parent) = levels.last() {
-                remove_directory(parent.fd.as_fd(), &done)?;
+                remove_directory(parent.fd.as_fd(), &emptied_name)?;
             }
             continue;
         };
-        // Moving a directory requires write permission on it, which opening it for removal grants.
-        let Some(fd) = open_for_removal(here.as_fd(), &name)? else {
+        // Open the directory even if it is only going to be moved, because `open_for_removal`
+        // grants the write permission that a move requires.
+        let Some(fd) = open_for_removal(current_dir.as_fd(), &name)? else {
             continue;
         };
         if depth == DEPTH_MAX {
-            // Deeper trees are moved up to the top, so that depth costs no descriptors.
-            rustix::fs::renameat(here, &name, top, fresh_name()?)?;
+            // Move the subtree up to `top` and remove it later, to limit the number of open
+            // descriptors.
+            rustix::fs::renameat(current_dir, &name, top, fresh_name()?)?;
         } else {
             levels.push(OpenDirectory::new(fd, name));
         }
     }
 }
 
-/// Returns a random name, which no task can have guessed and occupied.
+/// Returns a random name, so that a task cannot have created a conflicting entry.
 fn fresh_name() -> io::Result<String> {
     let mut name = [0; 16];
     let filled = rustix::rand::getrandom(&mut name, rustix::rand::GetRandomFlags::empty())?;
@@ -98,25 +100,25 @@ fn fresh_name() -> io::Result<String> {
     Ok(format!(".hoisted-{:032x}", u128::from_le_bytes(name)))
 }
 
-/// Calls `each` with the name and type of every entry until it returns false. The caller can reuse the buffer.
+/// Calls `visit` with the name and type of every entry until it returns false. The caller can reuse the buffer.
 pub(super) fn read_entries(
     dir: BorrowedFd<'_>,
     buffer: &mut [MaybeUninit<u8>],
-    mut each: impl FnMut(&CStr, FileType) -> bool,
+    mut visit: impl FnMut(&CStr, FileType) -> bool,
 ) -> io::Result<()> {
     rustix::fs::seek(dir, SeekFrom::Start(0))?;
     let mut entries = RawDir::new(dir, buffer);
     while let Some(entry) = entries.next() {
         let entry = entry?;
         let name = entry.file_name();
-        if name != c"." && name != c".." && !each(name, entry.file_type()) {
+        if name != c"." && name != c".." && !visit(name, entry.file_type()) {
             break;
         }
     }
     Ok(())
 }
 
-/// Buffer size for [`read_entries`]: some hundreds of names per system call.
+/// Buffer size for [`read_entries`], enough for a few hundred names per system call.
 pub(super) const BUFFER_BYTES: usize = 16 << 10;
 
 /// A directory that is being emptied.
@@ -138,7 +140,7 @@ impl OpenDirectory {
     }
 }
 
-/// Removes everything but directories, and returns the subdirectories.
+/// Removes all files and empty subdirectories. Returns the remaining subdirectories.
 fn remove_files(dir: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
     let mut buffer = [MaybeUninit::uninit(); BUFFER_BYTES];
     let mut names = Vec::new();
@@ -153,13 +155,14 @@ fn remove_files(dir: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
         } else {
             AtFlags::empty()
         };
-        let removed = match flags {
+        let result = match flags {
             AtFlags::REMOVEDIR => rustix::fs::unlinkat(dir, &name, flags),
             _ => unlink(dir, &name),
         };
-        match removed {
+        match result {
             Ok(()) | Err(Errno::NOENT) => {}
-            // A file system without entry types reports directories as unknown.
+            // Leave non-empty directories to the caller. Some file systems list them with the type
+            // `Unknown`.
             Err(_) if kind == FileType::Directory => subdirectories.push(name),
             Err(Errno::ISDIR | Errno::PERM) if kind == FileType::Unknown => {
                 subdirectories.push(name)
@@ -172,12 +175,11 @@ fn remove_files(dir: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
 
 fn remove_directory(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     let remove = || rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR);
-    let removed = match remove() {
+    let result = match remove() {
         Err(Errno::PERM) if clear_immutable(parent) => remove(),
-        removed => removed,
+        result => result,
     };
-    match removed {
-        // A directory from which a subtree was moved up is removed in a later round.
+    match result {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -190,13 +192,13 @@ fn unlink(parent: BorrowedFd<'_>, name: &CStr) -> Result<(), Errno> {
             Err(Errno::NOENT) => return Ok(()),
             Err(Errno::BUSY) => unmount(parent, name)?,
             Err(Errno::PERM) if clear_immutable(parent) | clear_immutable_entry(parent, name) => {}
-            removed => return removed,
+            result => return result,
         }
     }
 }
 
-/// Opens a directory for removal and gives its owner the permissions that this needs. Returns `None` if there is none;
-/// any other entry of this name is removed.
+/// Opens a directory and gives its owner the permissions needed to empty it. Returns `None` if
+/// `name` is missing, or if it is not a directory, in which case it is unlinked.
 fn open_for_removal(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<Option<OwnedFd>> {
     let fd = loop {
         match open(parent, name, OFlags::RDONLY) {
@@ -227,33 +229,33 @@ fn open(parent: BorrowedFd<'_>, name: &CStr, access: OFlags) -> Result<OwnedFd, 
     open_within(parent, name, flags, ResolveFlags::NO_XDEV)
 }
 
-/// Returns the attributes of the entry `name` of the directory `parent`; `XDEV` if it is a mount point.
+/// Returns the attributes of `name` in `parent`. Fails with `XDEV` if it is a mount point.
 pub(super) fn stat_entry(parent: BorrowedFd<'_>, name: &CStr) -> Result<Stat, Errno> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let within = ResolveFlags::NO_XDEV;
-    let found = open_within(parent, name, flags, within)?;
-    rustix::fs::fstat(found)
+    let resolve_flags = ResolveFlags::NO_XDEV;
+    let fd = open_within(parent, name, flags, resolve_flags)?;
+    rustix::fs::fstat(fd)
 }
 
 /// Clears the immutable and append-only flags of a file or directory. Returns whether one was set.
 pub(super) fn clear_immutable(fd: BorrowedFd<'_>) -> bool {
     let immutable = IFlags::IMMUTABLE | IFlags::APPEND;
-    // Many file systems have no such flags.
-    let found = rustix::fs::ioctl_getflags(fd).unwrap_or(IFlags::empty());
-    found.intersects(immutable) && rustix::fs::ioctl_setflags(fd, found - immutable).is_ok()
+    // Treat an error as no flags, because many file systems do not support them.
+    let flags = rustix::fs::ioctl_getflags(fd).unwrap_or(IFlags::empty());
+    flags.intersects(immutable) && rustix::fs::ioctl_setflags(fd, flags - immutable).is_ok()
 }
 
 /// Clears the immutable and append-only flags of the entry `name`, if it is a regular file or a
 /// directory.
 fn clear_immutable_entry(parent: BorrowedFd<'_>, name: &CStr) -> bool {
-    let found = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW);
-    let is_plain = found.is_ok_and(|found| {
-        let kind = FileType::from_raw_mode(found.st_mode);
+    let stat = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW);
+    let is_file_or_directory = stat.is_ok_and(|stat| {
+        let kind = FileType::from_raw_mode(stat.st_mode);
         kind == FileType::RegularFile || kind == FileType::Directory
     });
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let open = || open_within(parent, name, flags, ResolveFlags::NO_XDEV);
-    is_plain && open().is_ok_and(|fd| clear_immutable(fd.as_fd()))
+    is_file_or_directory && open().is_ok_and(|fd| clear_immutable(fd.as_fd()))
 }
 
 /// Detaches a mount that a task has made on `name`, without touching the mounted files.

@@ -1,4 +1,4 @@
-//! Keeps the latest results of a slot in files.
+//! Logs each slot's most recent task results to disk, for crash recovery.
 //!
 //! Results are batched for a few milliseconds on their way to the master. If a `muster` command and
 //! its workers are killed during that time, a later command finds the results here and does not
@@ -17,13 +17,13 @@ use super::message::{Decoder, FinishedRun, encode};
 pub(super) struct ResultLog {
     paths: [PathBuf; 2],
     file: Option<File>,
-    /// Bytes in the newer file.
+    /// The number of bytes written to the current file.
     bytes: usize,
     buffer: Vec<u8>,
 }
 
 impl ResultLog {
-    /// Creates the log of a slot in `dir`. Without a directory, nothing is kept.
+    /// Creates a slot's log in `dir`. If `dir` is an empty string, logging is disabled.
     pub fn create(dir: &str, slot: u32) -> ResultLog {
         let path = |n| Path::new(dir).join(format!("{slot}.{n}"));
         let paths = [path(0), path(1)];
@@ -41,7 +41,8 @@ impl ResultLog {
         self.file.is_some()
     }
 
-    /// Adds the result of the program `argv`. A full disk ends the log.
+    /// Appends the result of the command `argv`. A write error, such as a full disk, disables the
+    /// log.
     pub fn add(&mut self, argv: &Argv, finished: &FinishedRun) {
         let Some(file) = &mut self.file else { return };
         self.buffer.clear();
@@ -57,7 +58,7 @@ impl ResultLog {
     }
 }
 
-/// Reads the results that the slots of a worker have left in `dir`, each with its program and arguments.
+/// Reads all result logs in `dir`. Returns each result with its command line.
 pub fn read_results(dir: &Path) -> Vec<(Argv, FinishedRun)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut results = Vec::new();
@@ -67,7 +68,7 @@ pub fn read_results(dir: &Path) -> Vec<(Argv, FinishedRun)> {
         };
         let mut decoder = Decoder::default();
         decoder.push(&bytes);
-        // The last record may be truncated.
+        // Stop at the first undecodable record, because a crash may have truncated the log.
         while let Ok(Some(result)) = decoder.next_message() {
             results.push(result);
         }

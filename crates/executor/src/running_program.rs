@@ -1,4 +1,5 @@
-//! Monitors a task's program: detects its exit, checks its limits, and kills it if necessary.
+//! The state that a slot supervisor keeps about a running task: its exit status, its deadlines, its
+//! resource usage, and the progress of stopping it.
 
 use std::io;
 use std::time::Duration;
@@ -21,7 +22,8 @@ pub(super) struct RunningProgram {
     pub started: Time,
     /// How long the batch system has suspended the task. The time limit excludes this time.
     suspended: Span,
-    /// The longest time limit that an update has set; `None` if an update has removed the limit.
+    /// The longest time limit requested by a `ToSupervisor::Extend` message: zero if there was no
+    /// request, and `None` if the limit was removed.
     pub extended_limit: Option<Span>,
     /// The program's exit code (`Ok`) or signal (`Err`), and the time of its exit.
     pub exit: Option<(Result<i32, i32>, Time)>,
@@ -35,7 +37,8 @@ pub(super) struct RunningProgram {
     pub killed_processes: Vec<String>,
     /// Whether the supervisor also received an external SIGTERM.
     pub has_outside_signal: bool,
-    /// Whether the task ran a pipeline, whose filters an external SIGTERM would kill too early.
+    /// Whether the task ran a shell pipeline with filters, such as `tee`, which an external SIGTERM
+    /// would kill before they have written all output.
     pub has_filters: bool,
     /// Whether any of the task's processes was killed or has crashed.
     has_crashed: bool,
@@ -45,7 +48,7 @@ pub(super) struct RunningProgram {
     pub watch: UsageWatch,
 }
 
-/// The forced end of a program: first SIGTERM, then SIGKILL.
+/// The state of stopping a program: first SIGTERM, then SIGKILL at `kill_at`.
 pub(super) struct Stop {
     /// `None` if the signal was external, in which case the program's own exit status is reported.
     pub reason: Option<ExitReason>,
@@ -58,14 +61,14 @@ pub(super) struct Stop {
 pub(super) enum Upkeep {
     /// Measure the sandbox's disk usage.
     Quota(DiskQuota),
-    /// Renew an in-place run's claim on the user's directory.
+    /// Renew the claim that keeps other attempts of the task out of the user's directory.
     Claim(RunClaim),
     /// No periodic work, for a program that only prepares a task.
     None,
 }
 
 impl Upkeep {
-    /// Does what is due. Returns the exit reason of a run that exceeds a limit.
+    /// Does the work if it is due. Returns an exit reason if the run must be stopped.
     pub fn perform(&mut self, clock: &Clock, sandbox: &Sandbox) -> io::Result<Option<ExitReason>> {
         match self {
             Upkeep::None => Ok(None),
@@ -119,28 +122,29 @@ impl RunningProgram {
         }
     }
 
-    /// Starts the grace period of the remaining processes if an external SIGTERM has ended the
+    /// Gives the task's remaining processes a grace period if an external SIGTERM has ended the
     /// program. A batch system signals all processes of a job, so a task's shell may be dead before
-    /// the worker's request arrives. The grace period also starts if `will_resume` is set, because
-    /// the next attempt continues from what those processes save.
+    /// the worker's stop request arrives. They also get the grace period if `will_resume` is set,
+    /// because the next attempt continues from what they save.
     pub fn stop_if_terminated(&mut self, will_resume: bool) {
-        // A signal that has reached the supervisor and the program has reached the others too.
-        let is_told = sys::take_pending_sigterm();
-        let is_terminated = is_told || matches!(self.exit, Some((Err(libc::SIGTERM), _)));
-        self.has_outside_signal |= is_told;
+        // If the supervisor got SIGTERM too, the whole job was signalled, so the remaining
+        // processes need no second signal.
+        let has_received_sigterm = sys::take_pending_sigterm();
+        let is_terminated = has_received_sigterm || matches!(self.exit, Some((Err(libc::SIGTERM), _)));
+        self.has_outside_signal |= has_received_sigterm;
         if (is_terminated || will_resume) && self.stop.is_none() {
             self.stop = Some(Stop {
                 reason: None,
                 kill_at: self.clock.now() + self.grace,
-                is_told,
+                is_told: has_received_sigterm,
             });
         }
     }
 
     /// Returns the grace period of a program that exceeds a disk limit. It is zero if the program
     /// keeps writing after SIGTERM, or if it overlaps another attempt.
-    pub fn grace_over_limit(&self, now: &ExitReason) -> Span {
-        if *now == ExitReason::Overlapped {
+    pub fn grace_over_limit(&self, new_reason: &ExitReason) -> Span {
+        if *new_reason == ExitReason::Overlapped {
             return Span::ZERO;
         }
         let measured = |reason: &ExitReason| {
@@ -149,37 +153,38 @@ impl RunningProgram {
             };
             Some(*measured)
         };
-        let before = self
+        let previous_usage = self
             .stop
             .as_ref()
             .and_then(|stop| measured(stop.reason.as_ref()?));
-        match before {
-            Some(before) if measured(now) > Some(before) => Span::ZERO,
+        match previous_usage {
+            Some(previous_usage) if measured(new_reason) > Some(previous_usage) => Span::ZERO,
             Some(_) | None => self.grace,
         }
     }
 
-    /// Records all children that have exited, and returns whether any are alive.
+    /// Reaps all children that have exited, and returns whether any are still alive.
     pub fn reap_all(&mut self) -> io::Result<Reaped> {
         loop {
             match sys::reap(None, WaitMode::NoHang)? {
-                Reaped::Child(dead) => self.record_exit(&dead),
-                rest @ (Reaped::AllAlive | Reaped::NoChildren) => return Ok(rest),
+                Reaped::Child(process) => self.record_exit(&process),
+                status @ (Reaped::AllAlive | Reaped::NoChildren) => return Ok(status),
             }
         }
     }
 
-    /// Records a process of the task that has exited.
-    pub fn record_exit(&mut self, dead: &ExitedProcess) {
-        self.has_crashed |= dead
+    /// Records the exit status and resource usage of one of the task's processes.
+    pub fn record_exit(&mut self, process: &ExitedProcess) {
+        self.has_crashed |= process
             .code
             .is_err_and(|signal| CRASH_SIGNALS.contains(&signal));
-        self.user_us += dead.user_us;
-        self.system_us += dead.system_us;
-        self.rss_bytes_max = self.rss_bytes_max.max(dead.rss_bytes_max);
-        // During a grace time another process may get the PID of the program.
-        if dead.pid == self.pid && self.exit.is_none() {
-            self.exit = Some((dead.code, self.clock.now()));
+        self.user_us += process.user_us;
+        self.system_us += process.system_us;
+        self.rss_bytes_max = self.rss_bytes_max.max(process.rss_bytes_max);
+        // Keep the first exit, because another process may reuse the program's PID during the grace
+        // period.
+        if process.pid == self.pid && self.exit.is_none() {
+            self.exit = Some((process.code, self.clock.now()));
         }
     }
 
@@ -207,7 +212,8 @@ impl RunningProgram {
                 .is_some_and(|code| CRASH_SIGNALS.contains(&(code - 128)))
     }
 
-    /// Turns exit code 0 of a function server that did not answer into a failure.
+    /// Call this when a function server has exited without answering. Replaces exit code 0 with a
+    /// failure.
     pub fn fail_if_unanswered(&mut self) {
         if let Some((Ok(code @ 0), _)) = &mut self.exit {
             *code = EXIT_CODE_UNANSWERED;
@@ -223,7 +229,7 @@ impl RunningProgram {
         }
     }
 
-    /// Remaining time, if it is limited.
+    /// Returns the time until the wall time limit, or `None` if there is no limit.
     pub fn time_left(&self, run: &RunSpec) -> Option<Duration> {
         Some(
             self.clock
@@ -244,7 +250,7 @@ impl RunningProgram {
         if let Some(kill_at) = self.survivors_kill_at {
             return self.clock.until(kill_at).min(CHECK_INTERVAL);
         }
-        let left = match &self.stop {
+        let time_left = match &self.stop {
             Some(stop) => Some(self.clock.until(stop.kill_at)),
             None => self
                 .time_left(run)
@@ -253,13 +259,13 @@ impl RunningProgram {
                 .min(),
         };
         let next = self.clock.until(self.watch.next_check);
-        let next = left.map_or(next, |left| left.min(next));
+        let next = time_left.map_or(next, |time_left| time_left.min(next));
         next.min(CHECK_INTERVAL)
     }
 }
 
-/// Interval between checks of the streams' lengths. A task that writes 2 GB a second, as fast as memory takes it,
-/// exceeds its limit by 1 GB.
+/// The maximum interval between size checks of the output streams. A task that writes at memory
+/// speed, about 2 GB/s, can overshoot its limit by 1 GB.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Signals that kill a process at an arbitrary point, even if it handles SIGTERM.
 const CRASH_SIGNALS: [i32; 8] = [

@@ -1,5 +1,8 @@
 //! A slot's sandbox: the directories in which its tasks run. They are emptied between tasks.
 //!
+//! The sandbox root is `box/`. Large input files and unpacked input directories (trees) can be
+//! provided by an overlay mount on the root, called the layer.
+//!
 //! ```text
 //! slots/0/           the slot
 //!         box/       the sandbox: the working directory of tasks
@@ -40,20 +43,20 @@ pub(super) struct Sandbox {
     /// The directory of the slot, which holds the sandbox and the streams.
     pub(super) slot: OwnedFd,
     top: OwnedFd,
-    /// The original top directory, while an overlay is mounted on it.
+    /// The underlying root directory, while an overlay is mounted on it.
     below_layer: Option<OwnedFd>,
     /// Whether layers can be mounted.
     pub(super) mounts: Mounts,
-    /// The working directory of the current run: the top, or a directory below it.
+    /// The current run's working directory: the sandbox root or a subdirectory.
     pub(super) work: OwnedFd,
-    /// The depth of the working directory below the top.
+    /// The depth of the working directory below the sandbox root.
     levels: usize,
     path: String,
-    /// Whether the slot's directory holds only what belongs there.
+    /// Valid while the slot's directory is known to contain no stray entries.
     clean_slot: CleanMark,
-    /// Whether the top is empty.
+    /// Valid while the sandbox root is known to be empty.
     clean_top: CleanMark,
-    /// Whether the directory of temporary files is empty.
+    /// Valid while the temporary directory is known to be empty.
     clean_temp: CleanMark,
     /// Whether tasks run as root, and so can write regardless of permissions.
     pub(super) is_root: bool,
@@ -71,21 +74,21 @@ pub(super) struct Sandbox {
 }
 
 impl Sandbox {
-    /// Creates the slot's directory and the sandbox in it, removes what an earlier supervisor has left, and changes to
-    /// the sandbox.
+    /// Creates the slot's directory and its sandbox, replacing any leftovers, and makes the sandbox
+    /// the current directory.
     ///
     /// # Errors
-    /// Fails if the directory of the slots is a symbolic link. Also fails on an IO error.
+    /// Fails if the slot's parent directory is a symbolic link, or on an IO error.
     pub fn create(slot_path: &str, mounts: Mounts, cache_bytes_max: u64) -> io::Result<Self> {
         let (slots, name) = slot_path.rsplit_once('/').unwrap_or((".", slot_path));
         let slots = open_directory(CWD, slots)?;
         remove_tree::remove_at(slots.as_fd(), &CString::new(name)?)?;
         rustix::fs::mkdirat(&slots, name, Mode::RWXU)?;
         let slot = open_directory(slots.as_fd(), name)?;
-        let top = create_sandbox_dir(&slot)?;
+        let root = create_sandbox_dir(&slot)?;
         let mut sandbox = Self {
-            work: top.try_clone()?,
-            top,
+            work: root.try_clone()?,
+            top: root,
             below_layer: None,
             mounts,
             levels: 0,
@@ -109,8 +112,8 @@ impl Sandbox {
 
     /// The absolute path of the working directory.
     pub fn path(&self) -> String {
-        let below = format!("/{}", WORK_DIR.to_string_lossy());
-        format!("{}{}", self.path, below.repeat(self.levels))
+        let level_suffix = format!("/{}", WORK_DIR.to_string_lossy());
+        format!("{}{}", self.path, level_suffix.repeat(self.levels))
     }
 
     /// The descriptor of the working directory.
@@ -118,8 +121,8 @@ impl Sandbox {
         self.work.as_fd()
     }
 
-    /// The directories that count towards the limits of a task's disk. Nothing of an overlay's lower
-    /// layers is in them.
+    /// Opens the directories that count towards a task's disk quota. They exclude an overlay's
+    /// lower layers.
     pub fn measured_dirs(&self) -> io::Result<[OwnedFd; 2]> {
         Ok([
             open_directory(self.below_layer.as_ref().unwrap_or(&self.top).as_fd(), c".")?,
@@ -127,12 +130,13 @@ impl Sandbox {
         ])
     }
 
-    /// Another descriptor of the slot's directory.
+    /// Returns a duplicate of the slot directory's descriptor.
     pub fn slot(&self) -> io::Result<OwnedFd> {
         self.slot.try_clone()
     }
 
-    /// Makes the directory that is `levels` below the top the working directory.
+    /// Sets the working directory to `levels` directories below the sandbox root, creating them as
+    /// needed.
     pub(super) fn enter(&mut self, levels: usize) -> io::Result<()> {
         if levels == self.levels {
             return Ok(());
@@ -151,7 +155,8 @@ impl Sandbox {
         Ok(rustix::process::fchdir(&self.work)?)
     }
 
-    /// Returns the bytes of the inputs that the overlay has at or below `path` from the top.
+    /// Returns the size of the overlay's inputs at or below `path`, which is relative to the
+    /// sandbox root.
     pub(super) fn lower_bytes(&self, path: &[u8]) -> u64 {
         if self.below_layer.is_none() {
             return 0;
@@ -159,8 +164,8 @@ impl Sandbox {
         layer::bytes_below(self.slot.as_fd(), self.staged.trees(), path)
     }
 
-    /// Mounts a layer with the large files and the trees of a run, if that works here. The sandbox is
-    /// empty.
+    /// Mounts an overlay with the run's large files and trees, if this host allows it. The sandbox
+    /// must be empty.
     pub(super) fn mount_layer(
         &mut self,
         store: &ContentStore,
@@ -171,7 +176,7 @@ impl Sandbox {
             return Ok(Layered::default());
         }
         let trees = run.shareable_trees();
-        let mut lower = Vec::new();
+        let mut lower_trees = Vec::new();
         for tree in &trees {
             let place = layer::path_below_top(tree.name, levels);
             let place = place.and_then(|path| RelPath::of_bytes(path.as_os_str().as_bytes()).ok());
@@ -179,39 +184,41 @@ impl Sandbox {
                 && let Some(dir) = self.shared_trees.open(store, run, tree, &place)?
             {
                 let [place, name] = [&place, tree.name].map(|path| path.as_bytes().into_owned());
-                lower.push(LowerTree { dir, place, name });
+                lower_trees.push(LowerTree { dir, place, name });
             }
         }
-        if lower.len() < trees.len() {
+        if lower_trees.len() < trees.len() {
             return Ok(Layered::default());
         }
-        // Without an overlay for them, the slot copies trees with their large files.
+        // Exclude files in any tree, because a tree that is not mounted is copied together with its
+        // large files.
         let all_trees = InputTree::find_all(run);
         let files = layer::choose_files(store, run, &all_trees, levels);
-        // The slot's copy of a file cannot be linked into an overlay.
+        // Skip the overlay if any large file needs a private copy, because a copy cannot be
+        // hard-linked into an overlay.
         if files.is_empty() && !layer::large_inputs(run, &all_trees).is_empty() {
             return Ok(Layered::default());
         }
-        let layered = Layered {
+        let overlay_inputs = Layered {
             has_files: !files.is_empty(),
-            has_trees: !lower.is_empty(),
+            has_trees: !lower_trees.is_empty(),
         };
-        if !layered.has_files && !layered.has_trees {
-            return Ok(layered);
+        if !overlay_inputs.has_files && !overlay_inputs.has_trees {
+            return Ok(overlay_inputs);
         }
-        let failed = |error| staging_failure(&run.inputs[0].name, &error);
-        self.enter(0).map_err(failed)?;
-        let (slot, top) = (self.slot.as_fd(), self.top.as_fd());
-        match layer::mount_layer(slot, top, &files, &lower, self.mounts) {
+        let to_exit_reason = |error| staging_failure(&run.inputs[0].name, &error);
+        self.enter(0).map_err(to_exit_reason)?;
+        let (slot, root) = (self.slot.as_fd(), self.top.as_fd());
+        match layer::mount_layer(slot, root, &files, &lower_trees, self.mounts) {
             Ok(merged) => {
                 self.below_layer = Some(std::mem::replace(&mut self.top, merged));
-                self.staged.set_trees(lower);
-                self.enter_top().map(|()| layered).map_err(failed)
+                self.staged.set_trees(lower_trees);
+                self.enter_top().map(|()| overlay_inputs).map_err(to_exit_reason)
             }
             Err(error) => {
                 tracing::debug!(%error, "large inputs are copied: no overlay can be mounted");
                 self.mounts = Mounts::None;
-                drop(lower);
+                drop(lower_trees);
                 self.shared_trees.remove_idle();
                 Ok(Layered::default())
             }
@@ -219,10 +226,10 @@ impl Sandbox {
     }
 
     fn unmount_layer(&mut self) -> io::Result<()> {
-        let Some(top) = self.below_layer.take() else {
+        let Some(root) = self.below_layer.take() else {
             return Ok(());
         };
-        let merged = std::mem::replace(&mut self.top, top);
+        let merged = std::mem::replace(&mut self.top, root);
         self.enter_top()?;
         layer::unmount_layer(self.slot.as_fd(), &merged)?;
         self.staged.set_trees(Vec::new());
@@ -252,19 +259,19 @@ impl Sandbox {
             .try_for_each(PrivateCopies::drop_idle)
     }
 
-    /// Returns whether the disk is nearly full. If the sandbox is empty, its task is not to blame.
+    /// Returns whether the disk is nearly out of space or inodes.
     pub fn is_nearly_full(&self) -> io::Result<bool> {
         let disk = rustix::fs::fstatvfs(&self.top)?;
-        let least = (disk.f_blocks / 10).saturating_mul(disk.f_frsize);
+        let tenth_of_disk = (disk.f_blocks / 10).saturating_mul(disk.f_frsize);
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        Ok(free < least.min(FREE_BYTES_MIN) || lacks_files(&disk))
+        Ok(free < tenth_of_disk.min(FREE_BYTES_MIN) || lacks_files(&disk))
     }
 
     /// Returns whether the sandbox is still at the path that tasks are given.
     pub fn is_in_place(&self) -> io::Result<bool> {
-        let own = rustix::fs::fstat(&self.top)?;
-        let found = rustix::fs::statat(CWD, &self.path, AtFlags::SYMLINK_NOFOLLOW);
-        Ok(found.is_ok_and(|found| is_same_file(&found, &own)))
+        let root_stat = rustix::fs::fstat(&self.top)?;
+        let stat = rustix::fs::statat(CWD, &self.path, AtFlags::SYMLINK_NOFOLLOW);
+        Ok(stat.is_ok_and(|stat| is_same_file(&stat, &root_stat)))
     }
 
     /// Removes everything in the slot, wherever a task has moved it.
@@ -275,7 +282,7 @@ impl Sandbox {
         }
     }
 
-    /// Returns whether the working directory is surely as empty as it was before the last task.
+    /// Returns whether the working directory is known to be empty without listing it.
     pub fn is_surely_empty(&self) -> bool {
         self.levels == 0
             && self.below_layer.is_none()
@@ -290,8 +297,8 @@ impl Sandbox {
             && self.clean_temp.holds(self.slot.as_fd(), TEMP_DIR)
     }
 
-    /// Restores the permissions of the slot's directory, which the last task may have changed. All processes of that
-    /// task are dead.
+    /// Restores the slot directory's permissions, which the last task may have changed. All of the
+    /// task's processes must be dead.
     pub fn restore_slot_mode(&self) -> io::Result<()> {
         if self.clean_slot.holds(self.slot.as_fd(), c"") {
             return Ok(());
@@ -300,17 +307,17 @@ impl Sandbox {
             // A task that runs as root may have made the directory immutable.
             remove_tree::clear_immutable(self.slot.as_fd());
         }
-        let found = rustix::fs::fstat(&self.slot)?;
-        if Mode::from_raw_mode(found.st_mode) != Mode::RWXU {
+        let stat = rustix::fs::fstat(&self.slot)?;
+        if Mode::from_raw_mode(stat.st_mode) != Mode::RWXU {
             rustix::fs::fchmod(&self.slot, Mode::RWXU)?;
         }
         Ok(())
     }
 
-    /// Empties the sandbox and restores its attributes, whatever the last task did to it. All processes of that task
-    /// are dead.
+    /// Empties the sandbox and restores its attributes, whatever the last task did to it. All of
+    /// the task's processes must be dead.
     ///
-    /// Costs a few system calls, and changes no directory, if the task left nothing.
+    /// If the task left nothing behind, this takes only a few system calls and writes nothing.
     pub fn reset(&mut self) -> io::Result<()> {
         if self.is_surely_clean() {
             self.store_links.release();
@@ -336,10 +343,10 @@ impl Sandbox {
     }
 
     fn reset_directory(&mut self) -> io::Result<()> {
-        let own = rustix::fs::fstat(&self.top)?;
+        let root_stat = rustix::fs::fstat(&self.top)?;
         match remove_tree::stat_entry(self.slot.as_fd(), SANDBOX_DIR) {
-            Ok(found) if is_same_file(&found, &own) => {
-                if Mode::from_raw_mode(own.st_mode) != Mode::RWXU {
+            Ok(stat) if is_same_file(&stat, &root_stat) => {
+                if Mode::from_raw_mode(root_stat.st_mode) != Mode::RWXU {
                     rustix::fs::fchmod(&self.top, Mode::RWXU)?;
                 }
                 return self.remove_contents();
@@ -358,7 +365,7 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Creates the directory of temporary files anew unless the last task has left it alone.
+    /// Recreates the temporary directory if the last task has touched it.
     fn reset_temp(&mut self) -> io::Result<()> {
         if self.clean_temp.holds(self.slot.as_fd(), TEMP_DIR) {
             return Ok(());
@@ -369,29 +376,30 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Removes what the task has left beside its sandbox.
+    /// Removes stray entries that the task has created in the slot's directory.
     fn remove_foreign_entries(&mut self) -> io::Result<()> {
         if self.clean_slot.holds(self.slot.as_fd(), c"") {
             return Ok(());
         }
         let has_copies = self.private_copies.is_some();
         let has_trees = !self.slot_trees.is_empty();
-        let mut foreign = Vec::new();
+        let mut stray_entries = Vec::new();
         remove_tree::read_entries(self.slot.as_fd(), &mut self.buffer, |name, _| {
-            let is_own = [SANDBOX_DIR, TEMP_DIR, STDOUT_FILE, STDERR_FILE].contains(&name)
+            let is_expected = [SANDBOX_DIR, TEMP_DIR, STDOUT_FILE, STDERR_FILE].contains(&name)
                 || (name == COPIES_DIR && has_copies)
                 || (name == SLOT_TREES_DIR && has_trees);
-            if !is_own {
-                foreign.push(name.to_owned());
+            if !is_expected {
+                stray_entries.push(name.to_owned());
             }
             true
         })?;
-        // The directory of the trees becomes foreign when the last tree is dropped.
-        if foreign.is_empty() && !has_trees {
+        // Do not mark a slot with trees as clean, because `trees/` must be removed once the last
+        // tree is dropped.
+        if stray_entries.is_empty() && !has_trees {
             self.clean_slot.set(self.slot.as_fd(), c"");
         }
-        let mut foreign = foreign.iter();
-        foreign.try_for_each(|name| remove_tree::remove_at(self.slot.as_fd(), name))
+        let mut stray_entries = stray_entries.iter();
+        stray_entries.try_for_each(|name| remove_tree::remove_at(self.slot.as_fd(), name))
     }
 
     fn remove_contents(&mut self) -> io::Result<()> {
@@ -428,15 +436,15 @@ const IDLE_SHARE: u64 = 8;
 /// The number of free inodes below which a disk counts as full: enough for the sandboxes and
 /// streams of a few slots.
 const FREE_FILES_MIN: u64 = 64;
-/// The free space below which an idle disk counts as full. For a small disk, the threshold is a
+/// The free space below which a disk counts as nearly full. For a small disk, the threshold is a
 /// tenth of its size.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// Name of the sandbox within its slot.
 pub(super) const SANDBOX_DIR: &CStr = c"box";
-/// Name of a working directory below the top.
+/// Name of a nested working directory.
 pub(super) const WORK_DIR: &CStr = c"here";
-/// Name of the directory of temporary files within the slot.
+/// Name of the temporary directory within the slot.
 pub(super) const TEMP_DIR: &CStr = c"tmp";
 
 fn create_sandbox_dir(slot: &OwnedFd) -> io::Result<OwnedFd> {

@@ -8,32 +8,32 @@ use muster_store::content::cannot_link;
 use muster_store::publish::{Durability, flush};
 use rustix::fs::{AtFlags, Mode, OFlags, linkat, openat};
 
-/// Links the file `old` of one directory as `new` of another, or else copies it. No symbolic link
-/// is followed.
+/// Hard-links `source_name` in the directory `source_dir` as `target_name` in the directory `target_dir`. Copies the file if it
+/// cannot be linked. Symbolic links are not followed.
 pub(crate) fn link_or_copy(
-    from: BorrowedFd<'_>,
-    old: &[u8],
-    to: BorrowedFd<'_>,
-    new: &[u8],
+    source_dir: BorrowedFd<'_>,
+    source_name: &[u8],
+    target_dir: BorrowedFd<'_>,
+    target_name: &[u8],
 ) -> io::Result<()> {
-    let refusal = match linkat(from, old, to, new, AtFlags::empty()).map_err(io::Error::from) {
+    let link_error = match linkat(source_dir, source_name, target_dir, target_name, AtFlags::empty()).map_err(io::Error::from) {
         Err(error) if cannot_link(&error) => error,
-        linked => return linked,
+        result => return result,
     };
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let mut source = File::from(openat(from, old, flags, Mode::empty())?);
-    let found = source.metadata()?;
-    if !found.is_file() {
-        return Err(refusal);
+    let mut source = File::from(openat(source_dir, source_name, flags, Mode::empty())?);
+    let metadata = source.metadata()?;
+    if !metadata.is_file() {
+        return Err(link_error);
     }
     let mut copy = File::from(openat(
-        to,
-        new,
+        target_dir,
+        target_name,
         flags | OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL,
         Mode::RUSR | Mode::WUSR,
     )?);
     io::copy(&mut source, &mut copy)?;
     flush(&copy, Durability::Unsynced)?;
-    copy.set_permissions(found.permissions())?;
-    copy.set_modified(found.modified()?)
+    copy.set_permissions(metadata.permissions())?;
+    copy.set_modified(metadata.modified()?)
 }

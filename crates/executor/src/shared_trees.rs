@@ -1,4 +1,5 @@
-//! A worker's input trees. Each tree is unpacked once and mounted as the lower layer of an overlay.
+//! A cache of large input directories (trees) that all slots of a worker share. Each tree is
+//! unpacked once, and then mounted as a lower layer of a sandbox's overlay.
 //!
 //! ```text
 //! trees/BYTES-DIGEST/       a complete tree; locked shared by each slot that has it mounted
@@ -25,10 +26,10 @@ use super::message::{ExitReason, RunSpec};
 use super::place_inputs::staging_failure;
 use super::remove_tree::{remove_contents, remove_tree};
 
-/// Name of the directory of the trees, within a worker's state directory.
+/// Name of the cache directory within a worker's state directory.
 pub const TREES_DIR: &str = "trees";
 
-/// The trees of a worker, as one of its slots uses them.
+/// One slot's handle to the worker's tree cache.
 #[derive(Clone, Debug)]
 pub(super) struct SharedTrees {
     dir: PathBuf,
@@ -37,7 +38,7 @@ pub(super) struct SharedTrees {
 }
 
 impl SharedTrees {
-    /// Returns the trees of the worker that has the slot in `slot_dir`.
+    /// Creates the handle for the slot in `slot_dir`.
     pub fn new(slot_dir: &Path, idle_bytes_max: u64) -> Self {
         let worker = slot_dir.parent().and_then(Path::parent);
         Self {
@@ -46,8 +47,8 @@ impl SharedTrees {
         }
     }
 
-    /// Returns a directory that contains `tree` under the name `place`, and exists until it is
-    /// closed.
+    /// Opens a directory that contains `tree` at the relative path `destination`. The tree is not evicted
+    /// while the returned descriptor is open.
     ///
     /// Builds the tree if needed, or waits for the slot that is building it. Returns `None` if the
     /// file system does not support locks.
@@ -56,46 +57,48 @@ impl SharedTrees {
         store: &ContentStore,
         run: &RunSpec,
         tree: &InputTree<'_>,
-        place: &RelPath,
+        destination: &RelPath,
     ) -> Result<Option<OwnedFd>, ExitReason> {
-        let path = (self.dir).join(format!("{}-{}", tree.bytes(), tree.digest(place)));
-        let new = path.with_extension("new");
+        let path = (self.dir).join(format!("{}-{}", tree.bytes(), tree.digest(destination)));
+        let build_path = path.with_extension("new");
         for _ in 0..TRIES_MAX {
-            if let Some(complete) = lock(&path, FlockOperation::LockShared) {
+            if let Some(tree_dir) = lock(&path, FlockOperation::LockShared) {
                 // The mtime only determines the eviction order, so errors are ignored.
-                rustix::fs::futimens(&complete, &MODIFIED_NOW).ok();
-                return Ok(Some(complete.into()));
+                rustix::fs::futimens(&tree_dir, &MODIFIED_NOW).ok();
+                return Ok(Some(tree_dir.into()));
             }
-            fs::create_dir_all(&new).map_err(|error| staging_failure(tree.name, &error))?;
-            let Some(dir) = lock(&new, FlockOperation::LockExclusive) else {
+            fs::create_dir_all(&build_path).map_err(|error| staging_failure(tree.name, &error))?;
+            let Some(dir) = lock(&build_path, FlockOperation::LockExclusive) else {
                 continue;
             };
             if path.exists() {
-                // Another slot was faster. It has left this directory empty.
-                fs::remove_dir(&new).ok();
+                // Another slot has just finished the tree, so remove the unused build directory and
+                // try again.
+                fs::remove_dir(&build_path).ok();
                 continue;
             }
             self.remove_idle_beyond(self.idle_bytes_max.saturating_sub(tree.bytes()));
             let build = || {
-                // A slot may have died while building the tree.
+                // Empty the directory first, because another slot may have died while building in
+                // it.
                 remove_contents(dir.as_fd()).map_err(|error| staging_failure(tree.name, &error))?;
-                tree.build(store, run, dir.as_fd(), place, LargeFiles::Linked)
+                tree.build(store, run, dir.as_fd(), destination, LargeFiles::Linked)
             };
-            let mut built = build();
-            if built == Err(ExitReason::NoSpace) && self.remove_idle() {
-                built = build();
+            let mut result = build();
+            if result == Err(ExitReason::NoSpace) && self.remove_idle() {
+                result = build();
             }
-            if let Err(reason) = built {
-                // The next build removes what is left.
-                remove_tree(&new).ok();
+            if let Err(reason) = result {
+                // Ignore errors, because the next build removes any leftovers.
+                remove_tree(&build_path).ok();
                 return Err(reason);
             }
-            fs::rename(&new, &path).map_err(|error| staging_failure(tree.name, &error))?;
+            fs::rename(&build_path, &path).map_err(|error| staging_failure(tree.name, &error))?;
         }
         Ok(None)
     }
 
-    /// Removes all trees that no run uses. Returns whether there was one.
+    /// Removes all trees that no run uses. Returns whether any was removed.
     pub fn remove_idle(&self) -> bool {
         self.remove_idle_beyond(0)
     }
@@ -105,27 +108,27 @@ impl SharedTrees {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let mut trees = Vec::from_iter(entries.filter_map(|entry| KnownTree::of(entry.path())));
         trees.sort_by_key(|tree| std::cmp::Reverse(tree.used));
-        let (mut room, mut kept, mut has_removed) = (bytes_max, 0, false);
+        let (mut bytes_left, mut kept_count, mut has_removed) = (bytes_max, 0, false);
         for tree in trees {
             let Some(_lock) = lock(&tree.path, FlockOperation::NonBlockingLockExclusive) else {
                 continue;
             };
-            if tree.bytes <= room && kept < IDLE_MAX && tree.path.extension().is_none() {
-                (room, kept) = (room - tree.bytes, kept + 1);
+            if tree.bytes <= bytes_left && kept_count < IDLE_MAX && tree.path.extension().is_none() {
+                (bytes_left, kept_count) = (bytes_left - tree.bytes, kept_count + 1);
                 continue;
             }
             // Rename the tree first, so that no slot mistakes a partly removed tree for a complete
             // one.
-            let old = tree.path.with_extension("old");
-            has_removed |= fs::rename(&tree.path, &old)
-                .and_then(|()| remove_tree(&old))
+            let removal_path = tree.path.with_extension("old");
+            has_removed |= fs::rename(&tree.path, &removal_path)
+                .and_then(|()| remove_tree(&removal_path))
                 .is_ok();
         }
         has_removed
     }
 }
 
-/// An entry of the directory of trees.
+/// An entry in the cache directory.
 struct KnownTree {
     path: PathBuf,
     bytes: u64,
@@ -136,12 +139,13 @@ impl KnownTree {
     fn of(path: PathBuf) -> Option<Self> {
         let (bytes, _) = path.file_name()?.to_str()?.split_once('-')?;
         let bytes = bytes.parse().ok()?;
-        let used = fs::symlink_metadata(&path).ok()?.modified().ok()?;
-        Some(Self { path, bytes, used })
+        let last_used = fs::symlink_metadata(&path).ok()?.modified().ok()?;
+        Some(Self { path, bytes, used: last_used })
     }
 }
 
-/// Opens and locks a directory. Returns none unless it still has this name afterwards.
+/// Opens and locks a directory. Returns `None` on failure, or if the directory was renamed or
+/// removed before the lock was acquired.
 fn lock(path: &Path, operation: FlockOperation) -> Option<File> {
     let dir = File::open(path).ok()?;
     loop {
@@ -151,8 +155,8 @@ fn lock(path: &Path, operation: FlockOperation) -> Option<File> {
             Err(_) => return None,
         }
     }
-    let (own, named) = (dir.metadata().ok()?, fs::symlink_metadata(path).ok()?);
-    (own.dev() == named.dev() && own.ino() == named.ino()).then_some(dir)
+    let (locked_metadata, path_metadata) = (dir.metadata().ok()?, fs::symlink_metadata(path).ok()?);
+    (locked_metadata.dev() == path_metadata.dev() && locked_metadata.ino() == path_metadata.ino()).then_some(dir)
 }
 
 const MODIFIED_NOW: Timestamps = Timestamps {
@@ -165,8 +169,8 @@ const MODIFIED_NOW: Timestamps = Timestamps {
         tv_nsec: UTIME_NOW,
     },
 };
-/// How often to try opening a tree, which another slot may evict between its build and its use.
-/// After that, the slot makes its own copy.
+/// The maximum number of attempts to open a tree, which another slot may evict right after it is
+/// built. If all attempts fail, the slot makes its own copy.
 const TRIES_MAX: usize = 5;
 /// The maximum number of idle trees. A directory that is specific to one task is rarely reused.
 const IDLE_MAX: usize = 16;

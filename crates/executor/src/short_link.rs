@@ -18,7 +18,7 @@ impl ShortLink {
     /// Finds a short path for `target`. Falls back to `target` if no link can be created.
     pub fn create(target: &Path) -> Self {
         let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
-        // The runtime directory comes last, because systemd removes it at the last logout.
+        // Prefer `/tmp`, because systemd removes the runtime directory when the user logs out.
         let bases = [PathBuf::from("/tmp")].into_iter().chain(runtime);
         let mut bases = bases.filter(|base| base.is_absolute() && length(base) <= BASE_BYTES_MAX);
         let link = if length(target) > TARGET_BYTES_MAX {
@@ -36,7 +36,8 @@ impl ShortLink {
         &self.path
     }
 
-    /// Whether the path leads to a directory. Links in temporary directories may be removed by others.
+    /// Returns whether the path still leads to a directory. Other programs may delete links in
+    /// temporary directories.
     pub fn is_valid(&self) -> bool {
         self.path.is_dir()
     }
@@ -57,26 +58,26 @@ fn create_link(base: &Path, target: &Path) -> io::Result<PathBuf> {
     let hash = blake3::hash(target.as_os_str().as_encoded_bytes());
     let link = base.join(format!("{prefix}{}", &hash.to_hex()[..8]));
     if is_own_link(&link) {
-        // Left by a worker that was killed.
+        // Replace a link left behind by a killed worker.
         fs::remove_file(&link)?;
     }
     symlink(target, &link)?;
     Ok(link)
 }
 
-/// Returns the name prefix of this mount namespace's links. A link from another namespace may be in
-/// use although its target is invisible here.
+/// Returns a name prefix that is specific to this mount namespace. It protects links from other
+/// namespaces, which can look dangling here although they are in use.
 fn own_prefix() -> String {
     let namespace = fs::metadata("/proc/self/ns/mnt").map_or(0, |metadata| metadata.ino());
     format!("{PREFIX}{:04x}", namespace & 0xffff)
 }
 
-/// Removes this user's links whose workers were killed and whose directories are gone.
+/// Removes this user's dangling links, which killed workers leave behind.
 fn remove_dangling(base: &Path, prefix: &str) -> io::Result<()> {
     for entry in fs::read_dir(base)?.take(ENTRIES_MAX).flatten() {
-        let is_ours = entry.file_name().to_string_lossy().starts_with(prefix);
-        if is_ours && is_own_link(&entry.path()) && fs::metadata(entry.path()).is_err() {
-            // Another worker may remove it at the same time.
+        let has_prefix = entry.file_name().to_string_lossy().starts_with(prefix);
+        if has_prefix && is_own_link(&entry.path()) && fs::metadata(entry.path()).is_err() {
+            // Ignore errors, because another worker may be removing the same link.
             let _ = fs::remove_file(entry.path());
         }
     }
@@ -85,7 +86,7 @@ fn remove_dangling(base: &Path, prefix: &str) -> io::Result<()> {
 
 fn is_own_link(path: &Path) -> bool {
     let owner = rustix::process::geteuid().as_raw();
-    fs::symlink_metadata(path).is_ok_and(|found| found.is_symlink() && found.uid() == owner)
+    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_symlink() && metadata.uid() == owner)
 }
 
 fn length(path: &Path) -> usize {
@@ -94,8 +95,8 @@ fn length(path: &Path) -> usize {
 
 /// The name prefix of all links.
 const PREFIX: &str = "muster-";
-/// The longest path that needs no link. A socket's path still fits after adding `/1000/tmp` and the
-/// 50 bytes that programs append.
+/// The longest path that needs no link. It leaves enough space in a socket path for a slot's
+/// suffix, such as `/1000/tmp`, and for 50 bytes that programs append.
 const TARGET_BYTES_MAX: usize = 48;
 /// The longest path of a directory in which links are created.
 const BASE_BYTES_MAX: usize = 28;
@@ -109,13 +110,13 @@ mod tests {
     #[test]
     fn only_dangling_links_from_this_mount_namespace_are_removed() {
         let base = tempfile::tempdir().unwrap();
-        let own = base.path().join(own_prefix() + "00000000");
-        let foreign = base.path().join(format!("{PREFIX}other0000000"));
-        symlink("invisible", &own).unwrap();
-        symlink("invisible", &foreign).unwrap();
+        let local_link = base.path().join(own_prefix() + "00000000");
+        let foreign_link = base.path().join(format!("{PREFIX}other0000000"));
+        symlink("invisible", &local_link).unwrap();
+        symlink("invisible", &foreign_link).unwrap();
 
         create_link(base.path(), base.path()).unwrap();
 
-        assert_eq!((own.is_symlink(), foreign.is_symlink()), (false, true));
+        assert_eq!((local_link.is_symlink(), foreign_link.is_symlink()), (false, true));
     }
 }

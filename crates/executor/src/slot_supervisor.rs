@@ -1,18 +1,20 @@
-//! The main loop of a slot supervisor. It runs one task at a time, and reports a result when all
-//! processes of the task are dead.
+//! The main loop of a slot supervisor, the process that runs the tasks of one worker slot. It runs
+//! one task at a time, and reports the result once all of the task's processes are dead.
 //!
-//! The worker sends attempts over a socket. `execute` takes each attempt through these steps:
+//! The worker sends runs (task attempts) over a socket. `execute` takes each run through these
+//! steps:
 //!
 //! 1. It places the inputs in the sandbox, and prepares the software.
-//! 2. It starts the program, or sends a call to the slot's function server.
-//! 3. `wait_for_end` enforces the limits, reads the worker's messages, and kills what the task
-//!    leaves.
+//! 2. It starts the program, or sends a call to the slot's function server (a long-lived process
+//!    that handles many calls).
+//! 3. `wait_for_end` enforces the limits, reads the worker's messages, and kills leftover
+//!    processes.
 //! 4. `build_result` stores the streams, the outputs and a checkpoint.
 //! 5. `clean_up` empties the sandbox for the next attempt.
 //!
-//! `execute_in_place` performs the same steps without a sandbox.
+//! `execute_in_place` performs the same steps in the user's own directory instead of a sandbox.
 //! `docs/decisions/0002-slot-supervisor.md` explains why each slot has a process, and
-//! `0004-queued-runs.md` explains why attempts are queued in that process.
+//! `0004-queued-runs.md` explains why runs are queued in that process.
 
 mod end_task;
 mod full_disk;
@@ -75,11 +77,11 @@ pub(super) fn run_supervisor(
     // processes are treated alike.
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     let group = ControlGroup::join(&request.slot_dir);
-    // Save the worker's umask, which tasks get.
+    // Switch to a private umask, and save the worker's umask for tasks.
     let umask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let mut supervisor = SlotSupervisor::create(request, confinement, umask, group, guard, link)?;
     supervisor.send(&FromSupervisor::Ready(confinement))?;
-    // No `?`: the processes of a task must die also if the supervisor fails.
+    // Do not return early on an error, because the task's processes must be killed in any case.
     let result = supervisor.serve();
     supervisor.kill_survivors(None)?;
     result
@@ -91,7 +93,6 @@ struct SlotSupervisor<'a> {
     /// A short path to the slot's temporary directory.
     temp_path: &'a str,
     guard: OrphanGuard<'a>,
-    /// The umask of tasks.
     umask: Mode,
     group: ControlGroup,
     /// The CPUs on which this process and its tasks run. An empty list allows all CPUs.
@@ -101,10 +102,11 @@ struct SlotSupervisor<'a> {
     /// Readable when children have exited.
     signals: OwnedFd,
     starter: ProgramStarter,
-    /// The function server that stays from one call to the next.
+    /// The function server, which is kept running between calls.
     server: Option<FunctionServer>,
     sandbox: Sandbox,
-    /// The heartbeat file of the last in-place run, reused by runs with the same marker.
+    /// The heartbeat file with which the last in-place run claimed the user's directory, kept for
+    /// reuse.
     beat: Option<Heartbeat>,
     streams: Streams,
     space: SpaceWatch,
@@ -138,7 +140,7 @@ struct Ready {
     is_server_ready: bool,
 }
 
-/// Whether the worker still holds the link.
+/// Whether the socket to the worker is still open.
 enum LinkState {
     Open,
     Closed,
@@ -157,7 +159,8 @@ impl<'a> SlotSupervisor<'a> {
         let mounts = sys::enter_mount_namespace(confinement);
         let store = ContentStore::open(request.store_dir.as_ref())?;
         let sandbox = Sandbox::create(&request.slot_dir, mounts, request.cache_bytes_max)?;
-        // Comes last: from here on, this process's own messages go to the task's files.
+        // Do this last, because it redirects this process's own standard output and error to the
+        // task's files.
         let streams = Streams::create(sandbox.slot()?)?;
         Ok(Self {
             link,
@@ -193,7 +196,8 @@ impl<'a> SlotSupervisor<'a> {
     fn serve(&mut self) -> io::Result<()> {
         loop {
             while let Some(run) = self.queue.pop_front() {
-                // A logged result is only useful if its files are on disk when the worker is killed.
+                // If the result is logged, write even small outputs to disk, because a logged
+                // result is useless without its files.
                 let is_logged = run.call.is_none() && self.results.is_open();
                 self.store.begin_attempt(
                     &run.small_inputs,
@@ -211,14 +215,15 @@ impl<'a> SlotSupervisor<'a> {
                     encode(&FromSupervisor::SmallOutputs(outputs), &mut self.unsent);
                 }
                 self.disarm_if_childless()?;
-                // A call has no command line of its own, by which a later command could recognise it.
+                // Do not log function calls, because recovery matches results by command line, and
+                // a call has none of its own.
                 if run.call.is_none() {
                     self.results.add(run.program(), &finished);
                 }
                 self.report_copies();
                 self.queue_result(finished)?;
             }
-            // The queue is empty, so the batch is complete and the worker must learn that the slot
+            // The queue is empty, so send the batched results now to tell the worker that the slot
             // is free.
             self.flush()?;
             match self.wait_idle()? {
@@ -228,7 +233,8 @@ impl<'a> SlotSupervisor<'a> {
         }
     }
 
-    /// Waits for messages, and ends a function server that stays idle.
+    /// Waits for the worker's next messages. Kills the function server if it stays idle for too
+    /// long.
     fn wait_idle(&mut self) -> io::Result<LinkState> {
         while let Some(server) = &self.server {
             let pid = server.pid().as_raw_pid();
@@ -250,7 +256,8 @@ impl<'a> SlotSupervisor<'a> {
         self.read_messages(None)
     }
 
-    /// Executes `run` from staging to clean-up; `None` if the worker has closed the link meanwhile.
+    /// Executes `run` from staging to cleanup. Returns `None` if the worker has closed the link
+    /// meanwhile.
     fn execute(&mut self, run: &RunSpec) -> io::Result<Option<FinishedRun>> {
         if self
             .server
@@ -261,33 +268,34 @@ impl<'a> SlotSupervisor<'a> {
             self.kill_survivors(None)?;
         }
         self.assign_cpus(&run.shared)?;
-        let is_enforced = self.group.limit_memory(run.memory_bytes_max);
+        let kernel_limits_memory = self.group.limit_memory(run.memory_bytes_max);
         if let Some(in_place) = &run.in_place {
-            return self.execute_in_place(run, in_place, is_enforced);
+            return self.execute_in_place(run, in_place, kernel_limits_memory);
         }
         let staged_ms = wall_ms();
-        let staged = self.sandbox.stage_inputs(&self.store, run, self.umask);
+        let staging_result = self.sandbox.stage_inputs(&self.store, run, self.umask);
         let quota = DiskQuota::new(run, &self.sandbox, self.clock.now());
         let mut upkeep = Upkeep::Quota(quota);
-        let software = match staged {
+        let software = match staging_result {
             Ok(()) => self.prepare_software(run)?,
             Err(reason) => Err(reason),
         };
         // Arm the guard as late as possible. Until a program starts, the supervisor may die with
         // the fork server. From here on it must survive the fork server to kill the task.
         self.guard.arm()?;
-        let started = software.and_then(|software| {
-            let before = self.begin_checkpointed_attempt(run, self.sandbox.dir())?;
-            let began = self.clock.now();
-            Ok((self.start_program(run, software.as_ref())?, began, before))
+        let start_result = software.and_then(|software| {
+            let checkpoint_before = self.begin_checkpointed_attempt(run, self.sandbox.dir())?;
+            let start_time = self.clock.now();
+            Ok((self.start_program(run, software.as_ref())?, start_time, checkpoint_before))
         });
-        let mut finished = match started {
-            Ok((pid, began, before)) => {
-                let mut program = self.running(run, pid, began, is_enforced);
+        let mut finished = match start_result {
+            Ok((pid, start_time, checkpoint_before)) => {
+                let mut program = self.running(run, pid, start_time, kernel_limits_memory);
                 match self.wait_for_end(run, &mut program, &mut upkeep)? {
                     LinkState::Open => {
                         self.sandbox.restore_slot_mode()?;
-                        // The task may have passed its limit after the last periodic check.
+                        // Check the disk quota once more, because the task may have exceeded it
+                        // after the last periodic check.
                         if let (None, Upkeep::Quota(quota)) = (&program.stop, &mut upkeep)
                             && let Some(reason) = quota.check_final(&self.sandbox)?
                         {
@@ -295,19 +303,20 @@ impl<'a> SlotSupervisor<'a> {
                         }
                         let corrupted_inputs =
                             self.sandbox.find_corrupted_inputs(&self.store, staged_ms);
-                        let saving =
-                            self.saving(run, &program, before.as_ref(), self.sandbox.dir())?;
-                        let mut finished = self.build_result(run, program, saving)?;
+                        let checkpoint_action =
+                            self.saving(run, &program, checkpoint_before.as_ref(), self.sandbox.dir())?;
+                        let mut finished = self.build_result(run, program, checkpoint_action)?;
                         if let Upkeep::Quota(quota) = &mut upkeep {
                             if finished.reason == ExitReason::NoSpace {
                                 quota.find_exceeded_limit(&self.sandbox)?;
-                                // The task may have deleted its temporary files.
-                                let deleted = self.space.filled_bytes().saturating_sub(quota.peak);
-                                finished.disk_bytes = finished.disk_bytes.max(deleted);
+                                // Include space that the task used for temporary files and has
+                                // freed again.
+                                let deleted_bytes = self.space.filled_bytes().saturating_sub(quota.peak);
+                                finished.disk_bytes = finished.disk_bytes.max(deleted_bytes);
                             }
                             finished.disk_bytes += quota.peak;
                         }
-                        // Before `clean_up` empties the sandbox.
+                        // Copy a failed task's sandbox now, before `clean_up` empties it.
                         if finished.has_failed() {
                             keep_sandbox(self.kept_dir, run, self.sandbox.dir());
                         }
@@ -331,10 +340,11 @@ impl<'a> SlotSupervisor<'a> {
     /// Makes the sandbox ready for the next run.
     fn clean_up(&mut self, finished: &mut FinishedRun) -> io::Result<()> {
         if self.server.is_some() && self.streams.is_replaced() {
-            // The function server would keep writing to a file that is no longer read.
+            // Kill the function server, because it would keep writing to a stream file that is no
+            // longer read.
             self.kill_survivors(None)?;
         }
-        // Before the reset, which frees the space that would show a full disk.
+        // Check for a full disk before the reset frees the task's space.
         if finished.reason != ExitReason::Exited(0) {
             self.store.note_full_disk();
         }
@@ -362,9 +372,9 @@ impl<'a> SlotSupervisor<'a> {
         Ok(())
     }
 
-    /// Tracks a started program. `began` is read before the start, because on a busy host the
+    /// Tracks a started program. `start_time` is read before the start, because on a busy host the
     /// program may run for a while before this process gets the CPU again.
-    fn running(&self, run: &RunSpec, pid: Pid, began: Time, is_enforced: bool) -> RunningProgram {
+    fn running(&self, run: &RunSpec, pid: Pid, start_time: Time, kernel_limits_memory: bool) -> RunningProgram {
         self.guard.register_program(pid);
         // A function server is not told about cancelled calls, so a grace period is useless.
         let grace = match run.call {
@@ -372,12 +382,13 @@ impl<'a> SlotSupervisor<'a> {
             None => run.grace,
         };
         let mut program = RunningProgram::new(pid.as_raw_pid(), self.clock, grace);
-        program.started = began;
-        program.watch = UsageWatch::new(run.memory_bytes_max, is_enforced, program.started);
+        program.started = start_time;
+        program.watch = UsageWatch::new(run.memory_bytes_max, kernel_limits_memory, program.started);
         program
     }
 
-    /// Starts the program of `run`, or calls its function server, which is started if it is not running.
+    /// Starts the run's program. For a function call, sends the call to the function server,
+    /// starting the server if necessary.
     fn start_program(
         &mut self,
         run: &RunSpec,
@@ -401,7 +412,7 @@ impl<'a> SlotSupervisor<'a> {
         Ok(self.server.insert(server).pid())
     }
 
-    /// Creates the slot anew at its path, when a task has moved or replaced it.
+    /// Recreates the slot's directory after a task has moved or replaced it.
     fn recreate_slot(&mut self) -> io::Result<()> {
         let new_sandbox = Sandbox::create(
             self.slot_dir,
@@ -424,7 +435,7 @@ impl<'a> SlotSupervisor<'a> {
         let exit = PollFd::new(&self.guard.fork_server_exit, PollFlags::IN);
         let wait = |fds: &mut [PollFd<'_>]| match poll(fds, Some(&timeout)) {
             Ok(_) | Err(Errno::INTR) => {
-                Ok([0, 1, 2, 3].map(|at| fds.get(at).is_some_and(|fd| !fd.revents().is_empty())))
+                Ok([0, 1, 2, 3].map(|index| fds.get(index).is_some_and(|fd| !fd.revents().is_empty())))
             }
             Err(error) => Err(error),
         };
@@ -434,8 +445,8 @@ impl<'a> SlotSupervisor<'a> {
                 wait(&mut [exit, link, signals, PollFd::from_borrowed_fd(server, flags)])?
             }
         };
-        let [is_orphan, has_message, has_exited_children, is_server_ready] = ready;
-        if is_orphan {
+        let [has_fork_server_died, has_message, has_exited_children, is_server_ready] = ready;
+        if has_fork_server_died {
             self.kill_survivors(None)?;
             sys::exit_immediately(1);
         }
@@ -446,18 +457,18 @@ impl<'a> SlotSupervisor<'a> {
         })
     }
 
-    /// Collects streams and outputs into the result. All processes of the task are dead.
+    /// Collects streams and outputs into the result. All of the task's processes must be dead.
     fn build_result(
         &mut self,
         run: &RunSpec,
         program: RunningProgram,
-        saving: Saving,
+        checkpoint_action: Saving,
     ) -> io::Result<FinishedRun> {
-        let (code, at) = program
+        let (code, exit_time) = program
             .exit
             .unwrap_or((Err(Signal::KILL.as_raw()), self.clock.now()));
-        let killed = program.watch.exceeded_memory(&self.group);
-        let reason = program.stop.and_then(|stop| stop.reason).or(killed);
+        let oom_reason = program.watch.exceeded_memory(&self.group);
+        let reason = program.stop.and_then(|stop| stop.reason).or(oom_reason);
         let mut finished = FinishedRun::not_started(
             run.run_id,
             match (reason, code) {
@@ -474,7 +485,8 @@ impl<'a> SlotSupervisor<'a> {
                 | ExitReason::TimedOut
         ) && self.has_lacked_space(program.started)?
         {
-            // Most scripts go on after a failed write, so not even a success is trusted (W4).
+            // Report the full disk even if the task succeeded, because most scripts ignore failed
+            // writes. The task is then retried elsewhere (guarantee W4).
             finished.reason = ExitReason::NoSpace;
             finished.disk_bytes = self.streams.bytes()?;
             if finished.disk_bytes > run.tail_bytes_max as u64 {
@@ -485,7 +497,7 @@ impl<'a> SlotSupervisor<'a> {
         }
         finished.ran_in_bash = self.starter.has_started_bash;
         finished.killed_processes = program.killed_processes;
-        finished.wall = at.since(program.started);
+        finished.wall = exit_time.since(program.started);
         finished.user = Span(program.user_us);
         finished.system = Span(program.system_us);
         finished.rss_bytes_max = program.rss_bytes_max.max(program.watch.peak);
@@ -495,7 +507,8 @@ impl<'a> SlotSupervisor<'a> {
             ..
         } = finished.reason
         {
-            // The kernel has seen more than the last check.
+            // Use the value that exceeded the limit, because the periodic checks may have missed
+            // the peak.
             finished.rss_bytes_max = finished.rss_bytes_max.max(measured);
         }
         [finished.read_bytes, finished.written_bytes] = self.io.take();
@@ -508,7 +521,8 @@ impl<'a> SlotSupervisor<'a> {
             }
             Err(reason) => finished.reason = reason,
         }
-        // What a program has saved before it was ended is returned, too.
+        // Collect outputs from stopped or killed programs too, because they may have saved partial
+        // results.
         let may_have_outputs = matches!(
             finished.reason,
             ExitReason::Exited(_)
@@ -517,20 +531,21 @@ impl<'a> SlotSupervisor<'a> {
                 | ExitReason::Stopped
                 | ExitReason::Exhausted { .. }
         );
-        let mut saved = (saving == Saving::Snapshot).then(|| self.prepare_snapshot(run));
-        if saving == Saving::CutShort {
+        let mut saved = (checkpoint_action == Saving::Snapshot).then(|| self.prepare_snapshot(run));
+        if checkpoint_action == Saving::CutShort {
             self.sandbox.restore_named(&self.store, run);
         }
         if may_have_outputs && run.in_place.is_none() {
             self.collect_outputs(run, &mut finished, saved.as_mut())?;
         }
-        if saving != Saving::NotDue {
+        if checkpoint_action != Saving::NotDue {
             self.add_interruption(run, &mut finished, saved.as_ref());
         }
         Ok(finished)
     }
 
-    /// Adds the snapshot to the result of an interrupted run, unless its collection has failed.
+    /// Adds the checkpoint snapshot to an interrupted run's result, unless collecting its files has
+    /// failed.
     fn add_interruption(
         &self,
         run: &RunSpec,
@@ -581,8 +596,8 @@ impl<'a> SlotSupervisor<'a> {
         Ok(())
     }
 
-    /// Reads messages from the link, which is readable or may be waited for. Queues runs, and cancels queued ones and
-    /// `running`.
+    /// Reads from the link, blocking if it has no data, and handles the worker's messages.
+    /// `running` is the ID and program of the current run, if any.
     fn read_messages(
         &mut self,
         mut running: Option<(u64, &mut RunningProgram)>,
@@ -593,7 +608,7 @@ impl<'a> SlotSupervisor<'a> {
                 return Ok(LinkState::Closed);
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(LinkState::Open),
-            read => read?,
+            result => result?,
         };
         self.decoder.push(&self.buffer[..length]);
         while let Some(message) = self.decoder.next_message().map_err(io::Error::other)? {
@@ -648,17 +663,18 @@ impl<'a> SlotSupervisor<'a> {
     }
 
     fn remove_queued(&mut self, run_id: u64, reason: ExitReason) -> io::Result<()> {
-        let Some(at) = self.queue.iter().position(|queued| queued.run_id == run_id) else {
+        let Some(index) = self.queue.iter().position(|queued| queued.run_id == run_id) else {
             // The run has started; its result has been or will be sent.
             return Ok(());
         };
-        self.queue.remove(at);
+        self.queue.remove(index);
         self.send(&FromSupervisor::Finished(Box::new(
             FinishedRun::not_started(run_id, reason),
         )))
     }
 
-    /// Queues the size of the slot's copies, if it has changed by a mebibyte.
+    /// Queues a report of the size of the slot's cached input copies, if it has changed by at least
+    /// 1 MiB.
     fn report_copies(&mut self) {
         let bytes = self.sandbox.copies_bytes();
         if bytes.abs_diff(self.reported_copies_bytes) >= 1 << 20 {
@@ -667,7 +683,8 @@ impl<'a> SlotSupervisor<'a> {
         }
     }
 
-    /// Queues a result, to be sent with others after [`LINGER`] at most: each message wakes the worker.
+    /// Queues a result. Results are batched for up to [`LINGER`], because every write wakes the
+    /// worker.
     fn queue_result(&mut self, finished: FinishedRun) -> io::Result<()> {
         encode(
             &FromSupervisor::Finished(Box::new(finished)),
@@ -700,5 +717,5 @@ const SERVER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The `oom_score_adj` of tasks. The OOM killer treats them as using an extra half of all memory.
 const OOM_SCORE: &str = "500";
 
-/// Bytes read from the link at a time: a hundred small runs.
+/// The size of the link's read buffer, enough for about a hundred small runs.
 const READ_BYTES: usize = 16 << 10;

@@ -1,4 +1,5 @@
-//! A slot's private copies of input trees, reused between attempts as long as they are unchanged.
+//! A slot's private copies of large input directories (trees), reused between attempts as long as
+//! they are unchanged.
 //!
 //! A tree is moved into the sandbox for an attempt, and moved out afterwards. Before each use,
 //! every entry is compared with the stamp (file metadata) recorded when it was unpacked. A stamp
@@ -46,7 +47,7 @@ struct TreeEntry {
     stamp: FileStamp,
 }
 
-/// The directories of a slot between which trees move.
+/// The two directories between which trees are moved.
 #[derive(Clone, Copy)]
 pub(super) struct TreePlaces<'a> {
     pub slot: BorrowedFd<'a>,
@@ -64,30 +65,31 @@ impl SlotTrees {
         bytes_of(&self.idle).saturating_add(bytes_of(&self.placed))
     }
 
-    /// Puts a tree into the sandbox, and records its entries as staged.
+    /// Puts a tree into the sandbox, reusing an idle copy if possible, and records its entries in
+    /// `staged`.
     pub fn place(
         &mut self,
         store: &ContentStore,
         run: &RunSpec,
         tree: &InputTree<'_>,
-        places: TreePlaces<'_>,
+        dirs: TreePlaces<'_>,
         staged: &mut StagedFiles,
     ) -> Result<(), ExitReason> {
-        let failed = |error| staging_failure(tree.name, &error);
+        let to_exit_reason = |error| staging_failure(tree.name, &error);
         let digest = tree.digest(tree.name);
-        create_parents(places.work, tree.name).map_err(failed)?;
-        let kept = match self.idle.iter().position(|idle| idle.digest == digest) {
-            Some(at) => self.idle.remove(at).move_in(places).map_err(failed)?,
+        create_parents(dirs.work, tree.name).map_err(to_exit_reason)?;
+        let reused_tree = match self.idle.iter().position(|idle| idle.digest == digest) {
+            Some(index) => self.idle.remove(index).move_in(dirs).map_err(to_exit_reason)?,
             None => None,
         };
-        let placed = match kept {
-            Some(kept) => kept,
-            None => self.build(store, run, tree, places)?,
+        let slot_tree = match reused_tree {
+            Some(reused_tree) => reused_tree,
+            None => self.build(store, run, tree, dirs)?,
         };
-        for TreeEntry { name, stamp } in &placed.entries {
+        for TreeEntry { name, stamp } in &slot_tree.entries {
             staged.insert(name, stamp.clone());
         }
-        self.placed.push(placed);
+        self.placed.push(slot_tree);
         Ok(())
     }
 
@@ -96,26 +98,26 @@ impl SlotTrees {
         store: &ContentStore,
         run: &RunSpec,
         tree: &InputTree<'_>,
-        places: TreePlaces<'_>,
+        dirs: TreePlaces<'_>,
     ) -> Result<SlotTree, ExitReason> {
-        let failed = |error| staging_failure(tree.name, &error);
-        if free_bytes(places.slot).map_err(failed)? < tree.bytes().saturating_mul(2) {
-            self.drop_idle(places.slot).map_err(failed)?;
+        let to_exit_reason = |error| staging_failure(tree.name, &error);
+        if free_bytes(dirs.slot).map_err(to_exit_reason)? < tree.bytes().saturating_mul(2) {
+            self.drop_idle(dirs.slot).map_err(to_exit_reason)?;
         }
-        let names = tree.build(store, run, places.work, tree.name, LargeFiles::Copied)?;
-        // Archives need not list the directories of their entries.
+        let names = tree.build(store, run, dirs.work, tree.name, LargeFiles::Copied)?;
+        // Add each entry's parent directories, because an archive may not list them.
         let parents = names
             .iter()
             .flat_map(|name| parents_within(name, tree.name));
-        let mut others = BTreeSet::from_iter(parents);
-        others.extend(names[1..].iter().map(|name| name.as_bytes().into_owned()));
+        let mut descendants = BTreeSet::from_iter(parents);
+        descendants.extend(names[1..].iter().map(|name| name.as_bytes().into_owned()));
         let names = [tree.name.as_bytes().into_owned()]
             .into_iter()
-            .chain(others);
+            .chain(descendants);
         // Entries of an inaccessible directory get no stamp. They cannot change unnoticed, because
         // the directory's permissions would have to change first.
         let entries = names.filter_map(|name| {
-            let stamp = stamp_of(places.work, &name).ok()?;
+            let stamp = stamp_of(dirs.work, &name).ok()?;
             Some(TreeEntry { name, stamp })
         });
         Ok(SlotTree {
@@ -129,23 +131,23 @@ impl SlotTrees {
     ///
     /// All of the task's processes must be dead. Older idle trees are evicted while the total
     /// exceeds `bytes_max`.
-    pub fn reclaim(&mut self, places: TreePlaces<'_>, bytes_max: u64) -> io::Result<()> {
-        let earlier = self.idle.len();
+    pub fn reclaim(&mut self, dirs: TreePlaces<'_>, bytes_max: u64) -> io::Result<()> {
+        let older_tree_count = self.idle.len();
         for tree in std::mem::take(&mut self.placed) {
             // A tree that is not moved out is deleted when the sandbox is emptied.
-            self.idle.extend(tree.move_out(places).ok().flatten());
+            self.idle.extend(tree.move_out(dirs).ok().flatten());
         }
         if self.idle.is_empty() {
             return Ok(());
         }
-        if free_bytes(places.slot)? < bytes_of(&self.idle) {
+        if free_bytes(dirs.slot)? < bytes_of(&self.idle) {
             // Free space is scarce, so drop all idle trees.
-            return self.drop_idle(places.slot);
+            return self.drop_idle(dirs.slot);
         }
-        for _ in 0..earlier {
+        for _ in 0..older_tree_count {
             if self.idle.len() > IDLE_MAX || bytes_of(&self.idle) > bytes_max {
                 let name = CString::new(self.idle.remove(0).digest.to_string())?;
-                remove_tree::remove_at(open_idle(places.slot)?.as_fd(), &name)?;
+                remove_tree::remove_at(open_idle(dirs.slot)?.as_fd(), &name)?;
             }
         }
         Ok(())
@@ -160,21 +162,21 @@ impl SlotTrees {
 
 impl SlotTree {
     /// Moves an idle tree into the sandbox. If the tree has changed, deletes it and returns `None`.
-    fn move_in(mut self, places: TreePlaces<'_>) -> io::Result<Option<Self>> {
-        let (idle, key) = (open_idle(places.slot)?, self.digest.to_string());
+    fn move_in(mut self, dirs: TreePlaces<'_>) -> io::Result<Option<Self>> {
+        let (idle, key) = (open_idle(dirs.slot)?, self.digest.to_string());
         let TreeEntry { name, stamp } = &mut self.entries[0];
-        let is_same = stamp_of(idle.as_fd(), key.as_bytes()).is_ok_and(|found| found == *stamp);
-        if is_same && rename(idle.as_fd(), key.as_bytes(), places.work, name).is_ok() {
-            *stamp = stamp_of(places.work, name)?;
+        let is_same = stamp_of(idle.as_fd(), key.as_bytes()).is_ok_and(|current_stamp| current_stamp == *stamp);
+        if is_same && rename(idle.as_fd(), key.as_bytes(), dirs.work, name).is_ok() {
+            *stamp = stamp_of(dirs.work, name)?;
             if self
                 .entries
                 .iter()
-                .all(|entry| is_unchanged(places.work, entry))
+                .all(|entry| is_unchanged(dirs.work, entry))
             {
                 return Ok(Some(self));
             }
             rename(
-                places.work,
+                dirs.work,
                 &self.entries[0].name,
                 idle.as_fd(),
                 key.as_bytes(),
@@ -185,50 +187,50 @@ impl SlotTree {
     }
 
     /// Moves a tree out of the sandbox, unless an entry was added or removed.
-    fn move_out(mut self, places: TreePlaces<'_>) -> io::Result<Option<Self>> {
+    fn move_out(mut self, dirs: TreePlaces<'_>) -> io::Result<Option<Self>> {
         let mut directories = self
             .entries
             .iter()
             .filter(|entry| entry.stamp.is_directory());
-        if self.entries.is_empty() || !directories.all(|entry| is_unchanged(places.work, entry)) {
+        if self.entries.is_empty() || !directories.all(|entry| is_unchanged(dirs.work, entry)) {
             return Ok(None);
         }
-        let (idle, key) = (open_idle(places.slot)?, self.digest.to_string());
+        let (idle, key) = (open_idle(dirs.slot)?, self.digest.to_string());
         let TreeEntry { name, stamp } = &mut self.entries[0];
-        rename(places.work, name, idle.as_fd(), key.as_bytes())?;
+        rename(dirs.work, name, idle.as_fd(), key.as_bytes())?;
         *stamp = stamp_of(idle.as_fd(), key.as_bytes())?;
         Ok(Some(self))
     }
 }
 
-/// Moves a directory. A read-only directory is made writable meanwhile, because its `..` entry
-/// changes.
+/// Moves a directory. A read-only directory is temporarily made writable, because the move changes
+/// its `..` entry.
 fn rename(from: BorrowedFd<'_>, old: &[u8], to: BorrowedFd<'_>, new: &[u8]) -> io::Result<()> {
     let dir = open_directory(from, old)?;
     let mode = Mode::from_raw_mode(rustix::fs::fstat(&dir)?.st_mode);
     rustix::fs::fchmod(&dir, mode | Mode::WUSR)?;
-    let renamed = rustix::fs::renameat(from, old, to, new);
+    let result = rustix::fs::renameat(from, old, to, new);
     rustix::fs::fchmod(&dir, mode)?;
-    Ok(renamed?)
+    Ok(result?)
 }
 
-/// Returns the directories between `top` and its entry `name`.
-fn parents_within(name: &RelPath, top: &RelPath) -> Vec<Vec<u8>> {
-    let (name, skipped) = (name.as_bytes(), top.as_bytes().len() + 1);
-    let slashes = (name.iter().enumerate().skip(skipped)).filter(|(_, byte)| **byte == b'/');
-    slashes.map(|(at, _)| name[..at].to_vec()).collect()
+/// Returns the ancestors of `name` that are below `root`.
+fn parents_within(name: &RelPath, root: &RelPath) -> Vec<Vec<u8>> {
+    let (name, prefix_length) = (name.as_bytes(), root.as_bytes().len() + 1);
+    let slashes = (name.iter().enumerate().skip(prefix_length)).filter(|(_, byte)| **byte == b'/');
+    slashes.map(|(index, _)| name[..index].to_vec()).collect()
 }
 
 fn is_unchanged(work: BorrowedFd<'_>, entry: &TreeEntry) -> bool {
-    stamp_of(work, &entry.name).is_ok_and(|found| found == entry.stamp)
+    stamp_of(work, &entry.name).is_ok_and(|current_stamp| current_stamp == entry.stamp)
 }
 
 fn stamp_of(dir: BorrowedFd<'_>, name: &[u8]) -> io::Result<FileStamp> {
-    let found = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
-    Ok(FileStamp::exact(&found))
+    let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
+    Ok(FileStamp::exact(&stat))
 }
 
-/// Opens the directory of idle trees. A task may have removed or replaced it.
+/// Opens the directory of idle trees, recreating it if it is missing or a task has replaced it.
 fn open_idle(slot: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     open_directory(slot, SLOT_TREES_DIR).or_else(|_| {
         remove_tree::remove_at(slot, SLOT_TREES_DIR)?;

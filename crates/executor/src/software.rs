@@ -1,7 +1,7 @@
 //! Software that is shipped with tasks: packed conda or venv environments, and Apptainer images.
 //!
-//! A packed environment is unpacked once for each worker, into a directory beside the slots. Tasks
-//! start in it as if it had been activated. An image is used as it is.
+//! A packed environment is unpacked once per worker, into a directory next to the slots, and is
+//! activated for each task. An image is used without unpacking.
 //!
 //! ```text
 //! software/DIGEST/          the environment
@@ -38,19 +38,19 @@ use super::place_inputs::{staging_failure, unpacking_failure};
 use super::remove_tree::remove_tree;
 use super::unpack::Unpacker;
 
-/// The software of a worker, as one of its slots uses it.
+/// One slot's handle to the worker's `software/` directory.
 #[derive(Debug)]
 pub(super) struct SoftwareDir {
     path: PathBuf,
     slot: u32,
-    /// The software of the last run, and its lock.
+    /// The software that the last run used, and the lock that prevents its removal.
     current: Option<(Digest, Software, Option<File>)>,
 }
 
 /// Software that is ready for use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Software {
-    /// A directory with the programs of an environment in `bin`.
+    /// An unpacked environment, with its programs in `bin`.
     Environment(PathBuf),
     /// An Apptainer image.
     Image(PathBuf),
@@ -62,7 +62,8 @@ pub(super) enum Preparation {
     Ready(Software),
     /// Another slot is unpacking or removing the software.
     Busy,
-    /// This slot has unpacked the environment, and must now complete it.
+    /// This slot has unpacked the environment. The caller must run `conda-unpack` if necessary, and
+    /// mark the environment as complete.
     Unpacked(UnpackedEnvironment),
 }
 
@@ -74,7 +75,7 @@ pub(super) struct UnpackedEnvironment {
 }
 
 impl SoftwareDir {
-    /// The software of the worker that has the slot in `slot_dir`.
+    /// Creates the handle for the slot in `slot_dir`.
     pub fn new(slot_dir: &Path, slot: u32) -> SoftwareDir {
         let worker = slot_dir.parent().and_then(Path::parent);
         SoftwareDir {
@@ -84,31 +85,32 @@ impl SoftwareDir {
         }
     }
 
-    /// Unpacks the software in `input`, unless that was done before. Call it until it is ready.
+    /// Unpacks the software in `input`, unless it is already unpacked. Call this repeatedly until
+    /// it returns `Preparation::Ready`.
     pub fn prepare(
         &mut self,
         store: &ContentStore,
         input: &InputFile,
     ) -> Result<Preparation, ExitReason> {
         let digest = input.file.digest;
-        if let Some((known, software, _)) = &self.current
-            && *known == digest
+        if let Some((current_digest, software, _)) = &self.current
+            && *current_digest == digest
         {
             return Ok(Preparation::Ready(software.clone()));
         }
         self.current = None;
-        let failed = |error: &dyn ToString| ExitReason::StagingFailed {
+        let to_exit_reason = |error: &dyn ToString| ExitReason::StagingFailed {
             name: input.name.clone(),
             reason: error.to_string(),
         };
-        let object = store.open_object(digest).map_err(|error| failed(&error))?;
-        if !is_image(object).map_err(|error| failed(&error))? {
+        let object = store.open_object(digest).map_err(|error| to_exit_reason(&error))?;
+        if !is_image(object).map_err(|error| to_exit_reason(&error))? {
             return self.prepare_environment(store, input);
         }
         let software = Software::Image(
             store
                 .separate_path(digest)
-                .map_err(|error| failed(&error))?,
+                .map_err(|error| to_exit_reason(&error))?,
         );
         self.current = Some((digest, software.clone(), None));
         Ok(Preparation::Ready(software))
@@ -120,32 +122,32 @@ impl SoftwareDir {
         input: &InputFile,
     ) -> Result<Preparation, ExitReason> {
         let digest = input.file.digest;
-        let failed = |error| staging_failure(&input.name, &error);
-        fs::create_dir_all(&self.path).map_err(failed)?;
-        let mut place = self.path.join(digest.to_string());
-        let use_lock = open_lock(&place, USE_LOCK).map_err(failed)?;
+        let to_exit_reason = |error| staging_failure(&input.name, &error);
+        fs::create_dir_all(&self.path).map_err(to_exit_reason)?;
+        let mut environment_dir = self.path.join(digest.to_string());
+        let use_lock = open_lock(&environment_dir, USE_LOCK).map_err(to_exit_reason)?;
         match flock(&use_lock, FlockOperation::NonBlockingLockShared) {
             Ok(()) => {}
             Err(Errno::WOULDBLOCK) => return Ok(Preparation::Busy),
-            // The file system has no locks. Each slot has its own copy, which is never removed.
-            Err(_) => place.set_file_name(format!("{digest}-{}", self.slot)),
+            // The file system has no locks, so give each slot its own copy, which is never removed.
+            Err(_) => environment_dir.set_file_name(format!("{digest}-{}", self.slot)),
         }
-        if is_complete(&place) {
-            let software = Software::Environment(place);
+        if is_complete(&environment_dir) {
+            let software = Software::Environment(environment_dir);
             self.current = Some((digest, software.clone(), Some(use_lock)));
             return Ok(Preparation::Ready(software));
         }
-        let unpack_lock = open_lock(&place, UNPACK_LOCK).map_err(failed)?;
-        let locked = flock(&unpack_lock, FlockOperation::NonBlockingLockExclusive);
-        if locked == Err(Errno::WOULDBLOCK) || is_complete(&place) {
+        let unpack_lock = open_lock(&environment_dir, UNPACK_LOCK).map_err(to_exit_reason)?;
+        let lock_result = flock(&unpack_lock, FlockOperation::NonBlockingLockExclusive);
+        if lock_result == Err(Errno::WOULDBLOCK) || is_complete(&environment_dir) {
             return Ok(Preparation::Busy);
         }
         self.remove_unused();
-        remove_tree(&place)
-            .and_then(|()| fs::create_dir(&place))
-            .map_err(failed)?;
+        remove_tree(&environment_dir)
+            .and_then(|()| fs::create_dir(&environment_dir))
+            .map_err(to_exit_reason)?;
         let environment = UnpackedEnvironment {
-            place,
+            place: environment_dir,
             _locks: [unpack_lock, use_lock],
         };
         unpack_into(&environment.place, store, input)?;
@@ -155,21 +157,22 @@ impl SoftwareDir {
     /// Removes the oldest unused environments so that one more can be added.
     fn remove_unused(&self) {
         let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
-        let marks = entries.map(|entry| entry.path());
-        let marks = marks.filter(|path| path.extension() == Some(OsStr::new(COMPLETE)));
-        let time = |path: &PathBuf| fs::metadata(path).and_then(|found| found.modified()).ok();
-        let mut marks: Vec<(Option<SystemTime>, PathBuf)> =
-            marks.map(|path| (time(&path), path)).collect();
-        marks.sort();
-        let surplus = marks.len().saturating_sub(KEPT_MAX - 1);
-        for (_, mark) in marks.into_iter().take(surplus) {
-            // The lock is held until the last file is removed.
-            if let Ok(lock) = open_lock(&mark, USE_LOCK)
+        let markers = entries.map(|entry| entry.path());
+        let markers = markers.filter(|path| path.extension() == Some(OsStr::new(COMPLETE)));
+        let modified_time = |path: &PathBuf| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+        let mut markers: Vec<(Option<SystemTime>, PathBuf)> =
+            markers.map(|path| (modified_time(&path), path)).collect();
+        markers.sort();
+        let surplus = markers.len().saturating_sub(KEPT_MAX - 1);
+        for (_, marker) in markers.into_iter().take(surplus) {
+            // Hold the lock until the whole environment is removed.
+            if let Ok(lock) = open_lock(&marker, USE_LOCK)
                 && flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok()
-                && fs::remove_file(&mark).is_ok()
+                && fs::remove_file(&marker).is_ok()
             {
-                // Any leftovers are removed before the environment is unpacked again.
-                let _ = remove_tree(&mark.with_extension(""));
+                // Ignore errors, because leftovers are removed before the environment is unpacked
+                // again.
+                let _ = remove_tree(&marker.with_extension(""));
             }
         }
     }
@@ -181,7 +184,8 @@ impl UnpackedEnvironment {
         self.place.join(CONDA_UNPACK).exists()
     }
 
-    /// Returns the Python for `conda-unpack`: that of the environment, or else one in the search path.
+    /// Finds a Python interpreter for `conda-unpack`, first in the environment and then in
+    /// `search_path`.
     pub fn find_python(&self, search_path: &str) -> Option<PathBuf> {
         let dirs = [self.place.join("bin")]
             .into_iter()
@@ -190,7 +194,7 @@ impl UnpackedEnvironment {
             .find(|path| path.is_file())
     }
 
-    /// Starts `conda-unpack`. The process leads a group, and the caller reaps it.
+    /// Starts `conda-unpack` in its own process group. The caller must reap it.
     pub fn start_relocation(
         &self,
         python: &Path,
@@ -199,13 +203,13 @@ impl UnpackedEnvironment {
         slot_dir: &Path,
     ) -> io::Result<Pid> {
         let mut command = Command::new(python);
-        // `python` may be a wrapper script that looks up the real interpreter.
+        // Set `PATH`, because `python` may be a wrapper script that looks up the real interpreter.
         command.env("PATH", search_path);
         if let Some(rules) = rules {
             // The submitter supplied this program, so it is restricted like a task.
-            let own = [&self.place, slot_dir].map(|path| (path.to_owned(), Access::Write));
-            let restriction = Restriction::new(rules, own.into(), self.place.clone());
-            // SAFETY: a supervisor has no other thread, so its copy may allocate.
+            let writable_paths = [&self.place, slot_dir].map(|path| (path.to_owned(), Access::Write));
+            let restriction = Restriction::new(rules, writable_paths.into(), self.place.clone());
+            // SAFETY: the supervisor is single-threaded, so the forked child may allocate.
             unsafe { command.pre_exec(move || restriction.apply()) };
         }
         let child = command
@@ -218,12 +222,12 @@ impl UnpackedEnvironment {
         Ok(Pid::from_child(&child))
     }
 
-    /// Returns the last message of a `conda-unpack` that has failed.
+    /// Builds an error from the last line that `conda-unpack` wrote to standard error.
     pub fn read_relocation_error(&self) -> io::Error {
         let errors = fs::read(self.place.with_extension(LOG)).unwrap_or_default();
         let errors = String::from_utf8_lossy(&errors);
-        let last = errors.trim().lines().next_back().unwrap_or_default();
-        io::Error::other(format!("conda-unpack failed: {last}"))
+        let last_line = errors.trim().lines().next_back().unwrap_or_default();
+        io::Error::other(format!("conda-unpack failed: {last_line}"))
     }
 
     /// Makes the environment available to all slots.
@@ -235,17 +239,18 @@ impl UnpackedEnvironment {
 impl Drop for UnpackedEnvironment {
     fn drop(&mut self) {
         if !is_complete(&self.place) {
-            // Any leftovers are removed before the environment is unpacked again.
+            // Ignore errors, because leftovers are removed before the environment is unpacked
+            // again.
             let _ = remove_tree(&self.place);
         }
     }
 }
 
 impl Software {
-    /// Returns the command that runs `words` with this software.
-    pub fn command<'a>(&'a self, words: Vec<Cow<'a, [u8]>>) -> Vec<Cow<'a, [u8]>> {
+    /// Wraps the command `args` so that it runs in this software.
+    pub fn command<'a>(&'a self, args: Vec<Cow<'a, [u8]>>) -> Vec<Cow<'a, [u8]>> {
         let (shell, script, path) = match self {
-            // Some activation scripts require bash.
+            // Prefer bash, because some activation scripts require it.
             Software::Environment(path) if Path::new(BASH).exists() => (BASH, ACTIVATE, path),
             Software::Environment(path) => (SHELL, ACTIVATE, path),
             Software::Image(path) => (SHELL, EXECUTE, path),
@@ -256,19 +261,19 @@ impl Software {
             script.as_bytes(),
             path.as_os_str().as_bytes(),
         ];
-        start.into_iter().map(Cow::Borrowed).chain(words).collect()
+        start.into_iter().map(Cow::Borrowed).chain(args).collect()
     }
 }
 
-fn unpack_into(place: &Path, store: &ContentStore, input: &InputFile) -> Result<(), ExitReason> {
+fn unpack_into(environment_dir: &Path, store: &ContentStore, input: &InputFile) -> Result<(), ExitReason> {
     let digest = input.file.digest;
-    let failed = |error: &dyn ToString| ExitReason::StagingFailed {
+    let to_exit_reason = |error: &dyn ToString| ExitReason::StagingFailed {
         name: input.name.clone(),
         reason: error.to_string(),
     };
-    let directory = File::open(place).map_err(|error| failed(&error))?;
-    let contents = store.open_object(digest).map_err(|error| failed(&error))?;
-    let top = RelPath::new(HERE).map_err(|error| failed(&error))?;
+    let directory = File::open(environment_dir).map_err(|error| to_exit_reason(&error))?;
+    let contents = store.open_object(digest).map_err(|error| to_exit_reason(&error))?;
+    let top = RelPath::new(HERE).map_err(|error| to_exit_reason(&error))?;
     let limits = RunSpec {
         files_max: u64::MAX,
         ..RunSpec::new(0, Argv::default())
@@ -277,19 +282,19 @@ fn unpack_into(place: &Path, store: &ContentStore, input: &InputFile) -> Result<
     let unpacked = unpacker.unpack(contents, digest);
     let unpacked = unpacked.map_err(|error| unpacking_failure(store, input, error))?;
     for directory_attributes in unpacked.directories.iter().rev() {
-        let applied = directory_attributes.apply(directory.as_fd());
-        applied.map_err(|error| failed(&error))?;
+        let result = directory_attributes.apply(directory.as_fd());
+        result.map_err(|error| to_exit_reason(&error))?;
     }
     Ok(())
 }
 
-fn is_complete(place: &Path) -> bool {
-    place.with_extension(COMPLETE).exists()
+fn is_complete(environment_dir: &Path) -> bool {
+    environment_dir.with_extension(COMPLETE).exists()
 }
 
 /// Opens a lock file for reading and writing, which NFS needs for shared and exclusive locks.
-fn open_lock(place: &Path, extension: &str) -> io::Result<File> {
-    let path = place.with_extension(extension);
+fn open_lock(environment_dir: &Path, extension: &str) -> io::Result<File> {
+    let path = environment_dir.with_extension(extension);
     File::options()
         .read(true)
         .append(true)
@@ -308,13 +313,14 @@ fn is_image(file: File) -> io::Result<bool> {
 const CONDA_UNPACK: &str = "bin/conda-unpack";
 const SHELL: &str = "/bin/sh";
 const BASH: &str = "/bin/bash";
-/// Activates the environment `$0` and becomes the program. The script of a virtual environment
-/// that was packed by `tar` names the directory in which it was created; that is corrected.
+/// A script that activates the environment in `$0` and executes its arguments. It also corrects
+/// `PATH` and `VIRTUAL_ENV`, because the `activate` script of a venv packed with `tar` still names
+/// the original directory.
 const ACTIVATE: &str = r#"if [ -f "$0/bin/activate" ]; then . "$0/bin/activate"; else PATH=$0/bin:$PATH; fi
 if [ -f "$0/pyvenv.cfg" ] && [ "$VIRTUAL_ENV" != "$0" ]; then PATH=$0/bin:${PATH#"$VIRTUAL_ENV/bin:"}; export VIRTUAL_ENV="$0"; fi
 export PATH; exec "$@""#;
-/// Runs the program in the image `$0`, which sees the whole sandbox (with inputs such as `../ref`),
-/// `TMPDIR`, and the driver of the task's GPUs.
+/// A script that runs its arguments in the image `$0`. The container gets the whole sandbox
+/// (including inputs such as `../ref`), `TMPDIR`, and the driver for the task's GPUs.
 const EXECUTE: &str = r#"hint=
 if [ "$(head -c 4 "$0" | tr -d '\0')" = hsqs ]; then
   hint="; a squashfs of conda-pack is no image: pack the environment as tar.gz"

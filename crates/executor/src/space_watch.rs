@@ -1,4 +1,5 @@
-//! Watches the free space of a small disk while a task runs (W4).
+//! Samples free disk space while a task runs, so that a task that hit a full disk can be retried
+//! elsewhere (guarantee W4).
 //!
 //! A program such as `sort` may fill the disk and delete its temporary files immediately, so a
 //! check after it exits would find free space. The less space is free, the more often the disk is
@@ -7,7 +8,7 @@
 use muster_proto::space::DiskSpace;
 use muster_proto::{Span, Time};
 
-/// The measurements of a slot's disk.
+/// The free-space measurements taken during the current run.
 #[derive(Debug, Default)]
 pub(super) struct SpaceWatch {
     /// When the next measurement is due.
@@ -41,7 +42,8 @@ impl SpaceWatch {
         self.has_shrunk
     }
 
-    /// Returns the bytes that a run had to write to fill the disk, if it was seen to fill.
+    /// Estimates how many bytes the run wrote to fill the disk. Returns 0 unless free space has
+    /// shrunk significantly.
     pub fn filled_bytes(&self) -> u64 {
         if self.has_shrunk {
             self.free_bytes_max
@@ -50,16 +52,16 @@ impl SpaceWatch {
         }
     }
 
-    /// Adds a measurement. Returns whether the disk was probably full since the one before: it was
-    /// running out, and has more space now.
+    /// Records a measurement. Returns whether the disk was probably full since the previous
+    /// measurement, which is assumed if space was running out and has now increased.
     pub fn add(&mut self, now: Time, space: DiskSpace) -> bool {
-        let (before, free) = (self.last.unwrap_or(space).free_bytes, space.free_bytes);
-        let has_turned = self.is_running_out() && free > before;
-        (self.last, self.lost_bytes) = (Some(space), before.saturating_sub(free));
+        let (free_before, free) = (self.last.unwrap_or(space).free_bytes, space.free_bytes);
+        let has_recovered = self.is_running_out() && free > free_before;
+        (self.last, self.lost_bytes) = (Some(space), free_before.saturating_sub(free));
         self.free_bytes_max = self.free_bytes_max.max(free);
         self.has_shrunk |= space.is_short() || free < self.free_bytes_max / 2;
         self.next_check = now + Span(free / WRITTEN_BYTES_PER_US).clamp(INTERVAL_MIN, INTERVAL_MAX);
-        has_turned
+        has_recovered
     }
 }
 
@@ -74,15 +76,15 @@ mod tests {
 
     #[test]
     fn only_a_disk_that_recovers_from_running_out_counts_as_full() {
-        for (free, wanted) in [
+        for (free, expected) in [
             ([30, 5, 90], true),
             ([30, 5, 5], false),
             ([9, 8, 90], false),
             ([90, 30, 90], false),
         ] {
             let mut watch = SpaceWatch::default();
-            let turns = free.map(|free| watch.add(Time(0), DiskSpace::new(100, free)));
-            assert_eq!(turns, [false, false, wanted], "{free:?}");
+            let was_full = free.map(|free| watch.add(Time(0), DiskSpace::new(100, free)));
+            assert_eq!(was_full, [false, false, expected], "{free:?}");
         }
     }
 }

@@ -8,29 +8,32 @@ use muster_proto::RelPath;
 use rustix::fs::{AtFlags, FileType, Stat};
 use rustix::io::Errno;
 
-/// The staged files of a run, by their names relative to its working directory.
+/// The files that were placed (staged) in the sandbox for a run, keyed by path relative to the
+/// working directory.
 #[derive(Debug, Default)]
 pub(super) struct StagedFiles {
     inputs: HashMap<Vec<u8>, FileStamp>,
-    /// The names that a checkpoint has written or deleted afterwards.
+    /// The paths that were overwritten or deleted after staging, when a checkpoint was restored.
     restored: HashSet<Vec<u8>>,
-    /// The trees below the overlay. Their entries are looked up there, and cost a run nothing.
+    /// Input directories provided by an overlay mount. Their entries are looked up on demand, so
+    /// that they need not be recorded for each run.
     trees: Vec<LowerTree>,
 }
 
-/// A tree that is a lower layer of an overlay. It cannot be evicted while this value exists.
+/// A cached input directory that is mounted as a lower layer of an overlay. It cannot be evicted
+/// while this value exists.
 #[derive(Debug)]
 pub(super) struct LowerTree {
     /// The lower directory.
     pub dir: OwnedFd,
-    /// The tree's path within `dir`, which equals its path from the top of the sandbox.
+    /// The tree's path within `dir`, which equals its path relative to the sandbox root.
     pub place: Vec<u8>,
     /// The tree's path relative to the working directory.
     pub name: Vec<u8>,
 }
 
 impl LowerTree {
-    /// Returns the attributes of the entry `name`, if that is in this tree.
+    /// Returns the attributes of `name`, or `None` if it is not in this tree.
     fn find(&self, name: &[u8]) -> Option<Stat> {
         let rest = name.strip_prefix(&self.name[..])?;
         let path = matches!(rest, [] | [b'/', ..]).then(|| [&self.place, rest].concat())?;
@@ -51,23 +54,22 @@ pub(super) struct FileStamp {
 }
 
 impl FileStamp {
-    /// Returns the stamp of a file with these attributes.
-    pub fn of(found: &Stat) -> Self {
-        let changed = (found.st_ctime, found.st_ctime_nsec as i64);
+    pub fn of(stat: &Stat) -> Self {
+        let changed = (stat.st_ctime, stat.st_ctime_nsec as i64);
         Self {
-            inode: (found.st_dev, found.st_ino),
-            mode: found.st_mode,
-            bytes: found.st_size,
-            modified: (found.st_mtime, found.st_mtime_nsec as i64),
-            changed: (found.st_nlink == 1).then_some(changed),
+            inode: (stat.st_dev, stat.st_ino),
+            mode: stat.st_mode,
+            bytes: stat.st_size,
+            modified: (stat.st_mtime, stat.st_mtime_nsec as i64),
+            changed: (stat.st_nlink == 1).then_some(changed),
         }
     }
 
-    /// Returns a stamp with the change time, however many names the file has.
-    pub fn exact(found: &Stat) -> Self {
+    /// Returns a stamp that includes the ctime even if the file is hard-linked.
+    pub fn exact(stat: &Stat) -> Self {
         Self {
-            changed: Some((found.st_ctime, found.st_ctime_nsec as i64)),
-            ..Self::of(found)
+            changed: Some((stat.st_ctime, stat.st_ctime_nsec as i64)),
+            ..Self::of(stat)
         }
     }
 
@@ -80,12 +82,11 @@ impl PartialEq for FileStamp {
     fn eq(&self, other: &Self) -> bool {
         let attributes = |stamp: &Self| (stamp.inode, stamp.mode, stamp.bytes, stamp.modified);
         let changed = self.changed.zip(other.changed);
-        attributes(self) == attributes(other) && changed.is_none_or(|(one, two)| one == two)
+        attributes(self) == attributes(other) && changed.is_none_or(|(left, right)| left == right)
     }
 }
 
 impl StagedFiles {
-    /// Forgets all files.
     pub fn clear(&mut self) {
         self.inputs.clear();
         self.restored.clear();
@@ -97,12 +98,11 @@ impl StagedFiles {
         self.inputs.insert(name.to_vec(), stamp);
     }
 
-    /// Records the trees of the overlay, or that there are none any more.
     pub fn set_trees(&mut self, trees: Vec<LowerTree>) {
         self.trees = trees;
     }
 
-    /// Returns the lengths of the recorded entries, by their inodes.
+    /// Returns the size of each recorded entry, keyed by inode.
     pub fn lengths(&self) -> HashMap<u64, u64> {
         let stamps = self.inputs.values();
         stamps
@@ -115,7 +115,6 @@ impl StagedFiles {
         self.inputs.len() as u64
     }
 
-    /// Returns the trees of the overlay.
     pub fn trees(&self) -> &[LowerTree] {
         &self.trees
     }
@@ -127,12 +126,12 @@ impl StagedFiles {
     /// Records the entry `name` below `dir`. An unreadable entry is later treated as written by the
     /// task.
     pub fn record(&mut self, dir: BorrowedFd<'_>, name: &[u8]) {
-        if let Ok(found) = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW) {
-            self.inputs.insert(name.to_vec(), FileStamp::of(&found));
+        if let Ok(stat) = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW) {
+            self.inputs.insert(name.to_vec(), FileStamp::of(&stat));
         }
     }
 
-    /// Notes that an earlier attempt has written or deleted the entry `name`.
+    /// Records that an earlier attempt has written or deleted the entry `name`.
     pub fn mark_restored(&mut self, name: &[u8]) {
         self.restored.insert(name.to_vec());
     }
@@ -148,7 +147,7 @@ impl StagedFiles {
         let is_directory = |mode| FileType::from_raw_mode(mode) == FileType::Directory;
         let deleted = self.inputs.iter().filter(|(name, staged)| {
             match rustix::fs::statat(dir, &name[..], AtFlags::SYMLINK_NOFOLLOW) {
-                Ok(found) => is_directory(found.st_mode) != is_directory(staged.mode),
+                Ok(stat) => is_directory(stat.st_mode) != is_directory(staged.mode),
                 Err(errno) => matches!(errno, Errno::NOENT | Errno::NOTDIR),
             }
         });
@@ -158,17 +157,18 @@ impl StagedFiles {
         names
     }
 
-    /// Returns whether a file above the working directory `dir` is written or deleted.
+    /// Returns whether an input above the working directory `dir`, such as `../ref`, was modified
+    /// or deleted.
     pub fn has_changed_above(&self, dir: BorrowedFd<'_>) -> bool {
         let is_file =
             |stamp: &FileStamp| FileType::from_raw_mode(stamp.mode) != FileType::Directory;
-        let mut above = self
+        let mut inputs_above = self
             .inputs
             .iter()
             .filter(|(name, stamp)| name.starts_with(b"../") && is_file(stamp));
-        above.any(|(name, stamp)| {
-            let found = rustix::fs::statat(dir, &name[..], AtFlags::SYMLINK_NOFOLLOW);
-            !found.is_ok_and(|found| FileStamp::of(&found) == *stamp)
+        inputs_above.any(|(name, stamp)| {
+            let stat = rustix::fs::statat(dir, &name[..], AtFlags::SYMLINK_NOFOLLOW);
+            !stat.is_ok_and(|stat| FileStamp::of(&stat) == *stamp)
         })
     }
 
@@ -177,17 +177,19 @@ impl StagedFiles {
         self.inputs.contains_key(name) || self.find_by_name(name).is_some()
     }
 
-    /// Returns whether the entry `name`, which has these attributes now, is as it was staged.
-    pub fn is_unchanged(&self, name: &[u8], found: &Stat) -> bool {
-        let now = FileStamp::of(found);
+    /// Returns whether the entry `name`, whose current attributes are `stat`, is unchanged since
+    /// it was staged.
+    pub fn is_unchanged(&self, name: &[u8], stat: &Stat) -> bool {
+        let current_stamp = FileStamp::of(stat);
         if let Some(staged) = self.inputs.get(name) {
-            return !self.is_restored(name) && *staged == now;
+            return !self.is_restored(name) && *staged == current_stamp;
         }
-        // An overlay has a device of its own. A write gives the file a new change time.
-        let inode = now.inode;
+        // Ignore device and inode, because the overlay has its own device number. A write is still
+        // detected by the ctime.
+        let inode = current_stamp.inode;
         (self.find_by_name(name)).is_some_and(|lower| {
             let lower = FileStamp::of(&lower);
-            now == FileStamp { inode, ..lower }
+            current_stamp == FileStamp { inode, ..lower }
         })
     }
 }

@@ -24,20 +24,21 @@ pub(super) struct ProgramStarter {
     /// The number of the slot, counted from 1.
     slot: String,
     slot_dir: PathBuf,
-    /// The stack of a new process until it executes its program.
+    /// The stack that the child uses until it calls `execve`.
     stack: Vec<u128>,
-    /// The Landlock ruleset that keeps the signals of a task among its own processes.
+    /// The Landlock ruleset that lets a task signal only its own processes.
     signal_scope: Option<OwnedFd>,
     /// Whether the last program was a shell command that ran in bash.
     pub has_started_bash: bool,
 }
 
-/// The directory and the environment of a program.
+/// Where and in which environment a program runs.
 pub(super) struct WorkPlace<'a> {
     /// The program's working directory.
     pub dir: BorrowedFd<'a>,
     pub umask: Mode,
-    /// The paths of the sandbox and of the temporary directory. `None` for an in-place run.
+    /// The paths of the sandbox and of the temporary directory. `None` for a run in the user's own
+    /// directory.
     pub sandbox: Option<(&'a str, &'a str)>,
     /// The software in which the program runs.
     pub software: Option<&'a Software>,
@@ -48,7 +49,8 @@ impl ProgramStarter {
     pub fn new(slot: u32, slot_dir: &str, confinement: Confinement) -> Self {
         let signal_scope = match confinement {
             Confinement::MountNamespace | Confinement::UserNamespace => sys::create_signal_scope(),
-            // Without privileges Landlock needs `no_new_privs`, which disables setuid programs.
+            // Skip Landlock, because without privileges it requires `no_new_privs`, which disables
+            // setuid programs.
             Confinement::Subreaper => None,
         };
         Self {
@@ -60,35 +62,37 @@ impl ProgramStarter {
         }
     }
 
-    /// Starts the program of `run`. It inherits this process's standard streams and nothing else, and leads a process
-    /// group.
-    pub fn start(&mut self, run: &RunSpec, place: &WorkPlace<'_>) -> Result<Pid, ExitReason> {
-        let own_dirs = self.own_directories(run);
-        let environment = merge_environment(run, place.sandbox, &own_dirs);
-        let mut words = self.words_of(run);
-        // Images see the directory of temporary files, too.
-        move_long_line(&mut words, &self.slot_dir.join("tmp"))
+    /// Starts the run's program in a new process group. The program inherits no descriptors except
+    /// the standard streams.
+    pub fn start(&mut self, run: &RunSpec, context: &WorkPlace<'_>) -> Result<Pid, ExitReason> {
+        let muster_dirs = self.own_directories(run);
+        let environment = merge_environment(run, context.sandbox, &muster_dirs);
+        let mut args = self.words_of(run);
+        // Put an overlong shell command in the temporary directory, which is also visible inside
+        // container images.
+        move_long_line(&mut args, &self.slot_dir.join("tmp"))
             .map_err(|error| cannot_start(&error))?;
         self.has_started_bash = run.shared.prefers_bash
-            && find_bash(&environment, place).is_some_and(|bash| use_bash(&mut words, bash));
-        let name = words.first().ok_or(ExitReason::NotFound)?;
-        let program = match place.software {
-            None => match find_program(name, &environment, place.dir) {
-                // Without Slurm, Muster's own `srun` runs the step on the task's cores.
+            && find_bash(&environment, context).is_some_and(|bash| use_bash(&mut args, bash));
+        let name = args.first().ok_or(ExitReason::NotFound)?;
+        let program = match context.software {
+            None => match find_program(name, &environment, context.dir) {
+                // If Slurm is not installed, use Muster's built-in `srun`, which runs the job step
+                // on the task's cores.
                 Err(ExitReason::NotFound) if **name == *b"srun" => b"/proc/self/exe".to_vec(),
                 found => found?,
             },
             Some(software) => {
-                words = software.command(words);
-                words[0].to_vec()
+                args = software.command(args);
+                args[0].to_vec()
             }
         };
         let mut variables = CStrings::default();
         for (name, value) in &environment {
             variables.push(&[&os_text::decode(name), b"=", &os_text::decode(value)])?;
         }
-        let restriction = self.restriction(run, place)?;
-        let streams = open_streams(place.dir, &run.streams)?;
+        let restriction = self.restriction(run, context)?;
+        let streams = open_streams(context.dir, &run.streams)?;
         for (stream, access) in streams.iter().zip([
             file_access::Access::Read,
             file_access::Access::Write,
@@ -100,15 +104,16 @@ impl ProgramStarter {
                 return Err(ExitReason::CannotStart(libc::EACCES));
             }
         }
-        // A second Landlock ruleset would forbid moving files between directories.
+        // Skip the separate signal ruleset if the file restriction already covers signals, because
+        // a second Landlock ruleset would forbid moving files between directories.
         let has_scope = restriction
             .as_ref()
             .is_some_and(Restriction::scopes_signals);
         let limits = run.in_place.as_ref().map(|run| run.place.limits.as_slice());
         let settings = ProcessSettings {
-            dir: (place.sandbox.is_none() && restriction.is_none()).then_some(place.dir),
+            dir: (context.sandbox.is_none() && restriction.is_none()).then_some(context.dir),
             restriction: restriction.as_ref(),
-            umask: place.umask,
+            umask: context.umask,
             streams: streams
                 .each_ref()
                 .map(|stream| stream.as_ref().map(AsFd::as_fd)),
@@ -119,63 +124,63 @@ impl ProgramStarter {
                 .filter(|_| !has_scope)
                 .map(AsFd::as_fd),
         };
-        let started = Self::execute(&mut self.stack, &program, &words, &variables, &settings);
-        match started.as_ref().map_err(io::Error::raw_os_error) {
-            Err(Some(libc::ENOEXEC)) if is_script(place.dir, &program) => {
+        let result = Self::execute(&mut self.stack, &program, &args, &variables, &settings);
+        match result.as_ref().map_err(io::Error::raw_os_error) {
+            Err(Some(libc::ENOEXEC)) if is_script(context.dir, &program) => {
                 let mut script = vec![Cow::Borrowed(&b"sh"[..]), Cow::Borrowed(&*program)];
-                script.extend(words.into_iter().skip(1));
-                let started = Self::execute(&mut self.stack, SHELL, &script, &variables, &settings);
-                started.map_err(|error| cannot_start(&error))
+                script.extend(args.into_iter().skip(1));
+                let result = Self::execute(&mut self.stack, SHELL, &script, &variables, &settings);
+                result.map_err(|error| cannot_start(&error))
             }
             Err(Some(libc::ENOENT | libc::ENOTDIR)) => {
-                let line = first_line(place.dir, &program);
+                let line = first_line(context.dir, &program);
                 let line = line.strip_prefix(b"#!").map(describe_interpreter);
                 Err(line.map_or(ExitReason::NotFound, ExitReason::NoInterpreter))
             }
-            _ => started.map_err(|error| cannot_start(&error)),
+            _ => result.map_err(|error| cannot_start(&error)),
         }
     }
 
-    /// Returns the command line of a run, with the number of this slot in it.
+    /// Returns the run's command line, with `SLOT_MARK` replaced by this slot's number.
     fn words_of<'a>(&self, run: &'a RunSpec) -> Vec<Cow<'a, [u8]>> {
-        let words = run.program().iter().map(|word| {
-            if word.contains(SLOT_MARK) {
-                Cow::Owned(os_text::decode(&word.replace(SLOT_MARK, &self.slot)).into_owned())
+        let args = run.program().iter().map(|arg| {
+            if arg.contains(SLOT_MARK) {
+                Cow::Owned(os_text::decode(&arg.replace(SLOT_MARK, &self.slot)).into_owned())
             } else {
-                os_text::decode(word)
+                os_text::decode(arg)
             }
         });
-        words.collect()
+        args.collect()
     }
 
-    /// Returns variables that give a task its own key and state directories if the account's are
-    /// hidden, because the task may run Muster itself.
+    /// Returns variables that point a restricted task to private key and state directories. The
+    /// task may run Muster itself, but the user's real directories are hidden from it.
     fn own_directories(&self, run: &RunSpec) -> Vec<(&'static str, String)> {
         let names = [
             ("MUSTER_KEYS", "muster-keys"),
             ("MUSTER_STATE", "muster-state"),
         ];
-        let is_given = |name: &str| {
-            run.in_place.is_none() && run.user_variables().any(|(given, _)| given == name)
+        let is_set_by_user = |name: &str| {
+            run.in_place.is_none() && run.user_variables().any(|(user_name, _)| user_name == name)
         };
         let needed = names
             .into_iter()
-            .filter(|(name, _)| run.shared.file_access.is_some() && !is_given(name));
-        let dir = |last| self.slot_dir.join("tmp").join(last).display().to_string();
-        needed.map(|(name, last)| (name, dir(last))).collect()
+            .filter(|(name, _)| run.shared.file_access.is_some() && !is_set_by_user(name));
+        let dir = |dir_name| self.slot_dir.join("tmp").join(dir_name).display().to_string();
+        needed.map(|(name, dir_name)| (name, dir(dir_name))).collect()
     }
 
-    /// Returns the limits of the program's access to files, if it has any.
+    /// Builds the program's file access restriction, if it has one.
     fn restriction(
         &self,
         run: &RunSpec,
-        place: &WorkPlace<'_>,
+        context: &WorkPlace<'_>,
     ) -> Result<Option<Restriction>, ExitReason> {
         let Some(rules) = &run.shared.file_access else {
             return Ok(None);
         };
-        let software = match place.software {
-            // Landlock forbids the mounts that an image needs.
+        let software = match context.software {
+            // Run images unrestricted, because Landlock forbids the mounts that they need.
             Some(Software::Image(_)) if rules.protection == Protection::Landlock => {
                 return Ok(None);
             }
@@ -184,14 +189,14 @@ impl ProgramStarter {
             }
             None => None,
         };
-        let directory = match place.sandbox {
+        let directory = match context.sandbox {
             Some((sandbox, _)) => sandbox.into(),
-            None => path_of(place.dir).map_err(|error| cannot_start(&error))?,
+            None => path_of(context.dir).map_err(|error| cannot_start(&error))?,
         };
-        let own = software
+        let always_allowed = software
             .into_iter()
             .chain([(self.slot_dir.clone(), file_access::Access::Write)]);
-        let restriction = Restriction::new(rules, own.collect(), directory);
+        let restriction = Restriction::new(rules, always_allowed.collect(), directory);
         if restriction.allows_directory() {
             Ok(Some(restriction))
         } else {
@@ -202,24 +207,26 @@ impl ProgramStarter {
     fn execute(
         stack: &mut [u128],
         program: &[u8],
-        words: &[Cow<'_, [u8]>],
+        args: &[Cow<'_, [u8]>],
         environment: &CStrings,
         settings: &ProcessSettings<'_>,
     ) -> io::Result<Pid> {
-        let is_text = |_| io::Error::from(io::ErrorKind::InvalidInput);
+        let invalid_input = |_| io::Error::from(io::ErrorKind::InvalidInput);
         let mut file = CStrings::default();
-        file.push(&[program]).map_err(is_text)?;
+        file.push(&[program]).map_err(invalid_input)?;
         let mut argv = CStrings::default();
-        for word in words {
-            argv.push(&[word]).map_err(is_text)?;
+        for arg in args {
+            argv.push(&[arg]).map_err(invalid_input)?;
         }
         let pointers = [&file, &argv, environment].map(CStrings::pointers);
-        // SAFETY: the three end in null pointers and their texts in NUL, and live until the call returns.
+        // SAFETY: all three arrays are null-terminated and point to NUL-terminated strings that
+        // outlive the call.
         unsafe { sys::spawn_program(pointers[0][0], &pointers[1], &pointers[2], settings, stack) }
     }
 }
 
-/// Opens the paths of standard input, output and error.
+/// Opens the files to which standard input, output and error are redirected. An empty path means no
+/// redirection.
 fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd>; 3], ExitReason> {
     let mut streams = [None, None, None];
     for (number, path) in paths
@@ -232,7 +239,7 @@ fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd
             0 => OFlags::RDONLY,
             _ => OFlags::WRONLY | OFlags::APPEND,
         };
-        // The other end of a pipe may be closed already; that must not keep this process waiting.
+        // Open without blocking, because the other end of a named pipe may already be closed.
         let flags = access | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
         let bytes = os_text::decode(path);
         let opened = rustix::fs::openat(dir, &*bytes, flags, Mode::empty()).and_then(|stream| {
@@ -240,7 +247,8 @@ fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd
             if number == 0
                 && let Some(position) = path.strip_prefix("/proc/").and_then(position_of)
             {
-                // Seeking fails for pipes and terminals.
+                // Continue at the other process's file offset. Ignore errors, because pipes and
+                // terminals cannot seek.
                 let _ = rustix::fs::seek(&stream, SeekFrom::Start(position));
             }
             Ok(stream)
@@ -264,26 +272,26 @@ fn position_of(path: &str) -> Option<u64> {
 fn merge_environment<'a>(
     run: &'a RunSpec,
     sandbox: Option<(&'a str, &'a str)>,
-    own_dirs: &'a [(&'static str, String)],
+    muster_dirs: &'a [(&'static str, String)],
 ) -> Vec<(&'a str, &'a str)> {
-    let own = sandbox.map(|(sandbox, temp)| {
+    let sandbox_variables = sandbox.map(|(sandbox, temp)| {
         [
             ("MUSTER_SANDBOX", sandbox),
             ("WORK_QUEUE_SANDBOX", sandbox),
             ("TMPDIR", temp),
         ]
     });
-    let own = own.iter().flatten().copied();
+    let sandbox_variables = sandbox_variables.iter().flatten().copied();
     let pair = |(name, value): &'a (String, String)| (name.as_str(), value.as_str());
-    let mut all: Vec<(&str, &str)> = run.variables().map(pair).collect();
-    let own_dirs = own_dirs.iter().map(|(name, dir)| (*name, dir.as_str()));
-    for (name, value) in own.chain(run.user_variables().map(pair)).chain(own_dirs) {
-        match all.iter_mut().find(|(known, _)| *known == name) {
-            Some(known) => known.1 = value,
-            None => all.push((name, value)),
+    let mut merged: Vec<(&str, &str)> = run.variables().map(pair).collect();
+    let muster_dirs = muster_dirs.iter().map(|(name, dir)| (*name, dir.as_str()));
+    for (name, value) in sandbox_variables.chain(run.user_variables().map(pair)).chain(muster_dirs) {
+        match merged.iter_mut().find(|(existing, _)| *existing == name) {
+            Some(existing) => existing.1 = value,
+            None => merged.push((name, value)),
         }
     }
-    all
+    merged
 }
 
 /// The program that runs scripts without `#!`.
@@ -313,29 +321,29 @@ impl CStrings {
         Ok(())
     }
 
-    /// Pointers to the strings, and a null pointer behind the last.
+    /// Returns a null-terminated array of pointers to the strings.
     fn pointers(&self) -> Vec<*const libc::c_char> {
-        let texts = self
+        let strings = self
             .starts
             .iter()
             .map(|&start| self.bytes[start..].as_ptr().cast());
-        texts.chain([std::ptr::null()]).collect()
+        strings.chain([std::ptr::null()]).collect()
     }
 }
 
 /// The search path of a task whose environment has no `PATH`.
 const PATH_DEFAULT: &str = "/usr/local/bin:/usr/bin:/bin";
 
-/// Returns the place that has, or may have, a bash for a task.
-fn find_bash(environment: &[(&str, &str)], place: &WorkPlace<'_>) -> Option<BashPlace> {
-    if let Some(Software::Image(_)) = place.software {
+/// Returns where the task can get bash, or `None` if bash is not installed.
+fn find_bash(environment: &[(&str, &str)], context: &WorkPlace<'_>) -> Option<BashPlace> {
+    if let Some(Software::Image(_)) = context.software {
         return Some(BashPlace::Image);
     }
-    let found = find_program(b"bash", environment, place.dir);
-    found.ok().map(|_| BashPlace::Host)
+    let result = find_program(b"bash", environment, context.dir);
+    result.ok().map(|_| BashPlace::Host)
 }
 
-/// Finds the executable file of a program called `name`. Relative paths begin at `dir`.
+/// Looks up the program `name` in the task's `PATH`. Relative paths are resolved against `dir`.
 fn find_program(
     name: &[u8],
     environment: &[(&str, &str)],
@@ -365,11 +373,11 @@ fn find_program(
 }
 
 fn is_directory(dir: BorrowedFd<'_>, file: &[u8]) -> bool {
-    let found = rustix::fs::statat(dir, file, AtFlags::empty());
-    found.is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Directory)
+    let result = rustix::fs::statat(dir, file, AtFlags::empty());
+    result.is_ok_and(|result| FileType::from_raw_mode(result.st_mode) == FileType::Directory)
 }
 
-/// Returns the first line of a file, or as much of it as the kernel reads.
+/// Returns a file's first line, truncated to the length that the kernel reads for `#!`.
 fn first_line(dir: BorrowedFd<'_>, file: &[u8]) -> Vec<u8> {
     let mut line = read_start(dir, file).unwrap_or_default();
     if let Some(end) = line.iter().position(|byte| *byte == b'\n') {
@@ -378,7 +386,7 @@ fn first_line(dir: BorrowedFd<'_>, file: &[u8]) -> Vec<u8> {
     line
 }
 
-/// Returns whether a file that the kernel does not execute is text, which a shell would run.
+/// Returns whether a file looks like text, in which case a shell would run it as a script.
 fn is_script(dir: BorrowedFd<'_>, file: &[u8]) -> bool {
     read_start(dir, file).is_ok_and(|start| !start.contains(&0))
 }

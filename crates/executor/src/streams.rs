@@ -1,5 +1,5 @@
-//! Standard output and standard error of a slot: two files that are opened once and emptied between
-//! tasks.
+//! Captures the standard output and standard error of a slot's tasks, in two files that are opened
+//! once and emptied between tasks.
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -26,7 +26,8 @@ pub(super) struct Streams {
     slot: OwnedFd,
     out: StreamFile,
     err: StreamFile,
-    /// Whether programs that were started before the last [`Streams::collect`] write to files that are no longer read.
+    /// Whether the last [`Streams::collect`] replaced a file. Processes started before then still
+    /// write to the old file.
     replaced: bool,
 }
 
@@ -76,19 +77,19 @@ impl Streams {
         self.err.file.set_len(0).map(|()| self.err.reserve())
     }
 
-    /// Returns the bytes of both files.
+    /// Returns the combined size of both files.
     pub fn bytes(&self) -> io::Result<u64> {
         Ok(self.out.bytes()? + self.err.bytes()?)
     }
 
-    /// Returns whether the end of standard error has the system's message for a full disk.
+    /// Returns whether the end of standard error contains the system's "disk full" message.
     pub fn names_full_disk(&self) -> io::Result<bool> {
         let mut end = [0; ERROR_BYTES as usize];
-        let read = self
+        let length = self
             .err
             .file
             .read_at(&mut end, self.err.bytes()?.saturating_sub(ERROR_BYTES))?;
-        Ok(String::from_utf8_lossy(&end[..read]).contains("No space left on device"))
+        Ok(String::from_utf8_lossy(&end[..length]).contains("No space left on device"))
     }
 
     /// Flushes both files to their file server, which reveals deferred write errors.
@@ -102,13 +103,14 @@ impl Streams {
         is_too_long(bytes, run, self.out.file.as_fd())
     }
 
-    /// Returns whether output of programs that were started before the last [`Streams::collect`] is lost.
+    /// Returns whether the last [`Streams::collect`] replaced a file, so that further output from
+    /// older processes would be lost.
     pub fn is_replaced(&self) -> bool {
         self.replaced
     }
 
-    /// Collects what the task has written, and empties both files. A stream longer than its tail also goes to the
-    /// store.
+    /// Collects what the task has written, and empties both files. The end (tail) of each stream is
+    /// returned inline. A longer stream is also saved in the store.
     pub fn collect(
         &mut self,
         store: &ContentStore,
@@ -130,15 +132,14 @@ impl Streams {
     }
 }
 
-/// Name of the file of standard output within the slot.
+/// Name of the standard output file within the slot.
 pub(super) const STDOUT_FILE: &CStr = c"out";
-/// Name of the file of standard error within the slot.
+/// Name of the standard error file within the slot.
 pub(super) const STDERR_FILE: &CStr = c"err";
 
-/// Space for a few error messages: one disk block.
+/// How much of standard error is preallocated and searched for error messages: one disk block.
 const ERROR_BYTES: u64 = 4_096;
 
-/// The file of one stream.
 struct StreamFile {
     file: File,
     /// The file's name within the slot.
@@ -152,16 +153,17 @@ struct CollectedStream {
     is_replaced: bool,
 }
 
-/// Returns whether a collected stream was too long, so that at most its end is left.
+/// Returns whether a collected stream exceeded its limit, so that only its tail was kept.
 pub(super) fn is_cut_short(stream: &CapturedStream, run: &RunSpec) -> bool {
     stream.bytes > run.stream_bytes_max
         || stream.file.is_none() && stream.bytes > stream.tail.len() as u64
 }
 
-/// Returns whether a stream exceeds the attempt's limit, or uses more than half of the space on the
-/// disk of `near`. This keeps a task that prints endlessly from filling the disk.
-fn is_too_long(bytes: u64, run: &RunSpec, near: BorrowedFd<'_>) -> io::Result<bool> {
-    Ok(bytes > run.stream_bytes_max || bytes > STREAM_BYTES_MAX && bytes > free_bytes(near)?)
+/// Returns whether a stream exceeds the run's limit, or is large and bigger than the remaining free
+/// space on the disk that holds `fd`. This keeps a task that prints endlessly from filling the
+/// disk.
+fn is_too_long(bytes: u64, run: &RunSpec, fd: BorrowedFd<'_>) -> io::Result<bool> {
+    Ok(bytes > run.stream_bytes_max || bytes > STREAM_BYTES_MAX && bytes > free_bytes(fd)?)
 }
 
 impl StreamFile {
@@ -177,7 +179,7 @@ impl StreamFile {
     /// Preallocates space for standard error, so that a program can still report a full disk.
     fn reserve(&self) {
         if self.name == STDERR_FILE {
-            // Not every file system supports `fallocate`.
+            // Ignore errors, because not every file system supports `fallocate`.
             rustix::fs::fallocate(
                 &self.file,
                 rustix::fs::FallocateFlags::KEEP_SIZE,
@@ -198,25 +200,27 @@ impl StreamFile {
         slot: BorrowedFd<'_>,
         run: &RunSpec,
     ) -> io::Result<CollectedStream> {
-        let own = rustix::fs::fstat(&self.file)?;
-        let bytes = own.st_size as u64;
-        // The task shares this open file and may have changed its flags.
+        let file_stat = rustix::fs::fstat(&self.file)?;
+        let bytes = file_stat.st_size as u64;
+        // Reset the flags, because the task shares this open file and may have changed them.
         rustix::fs::fcntl_setfl(&self.file, OFlags::APPEND)?;
         let mut tail = vec![0; bytes.min(run.tail_bytes_max as u64) as usize];
         let head_bytes = bytes - tail.len() as u64;
         self.file.read_exact_at(&mut tail, head_bytes)?;
         let is_excessive = is_too_long(bytes, run, slot)?;
         let file = if head_bytes == 0 || is_excessive {
-            // A stream over the limit is not read. If it is sparse, that could take for ever.
+            // Do not store a stream that is over the limit. It may be a huge sparse file that takes
+            // very long to read.
             Ok(None)
         } else {
-            self.store_file(store, slot, &own).map(Some)
+            self.store_file(store, slot, &file_stat).map(Some)
         };
         let is_replaced = head_bytes > 0
-            || !self.is_unchanged(slot, &own)
+            || !self.is_unchanged(slot, &file_stat)
             || (bytes > 0 && rustix::fs::ftruncate(&self.file, 0).is_err());
         if is_replaced {
-            // The store may have kept the file itself, or the task has linked or replaced it.
+            // Create a new file, because the old one was moved into the store or tampered with by
+            // the task.
             *self = Self::create(slot, self.name)?;
         } else if bytes > 0 {
             self.reserve();
@@ -229,30 +233,30 @@ impl StreamFile {
         })
     }
 
-    /// Puts what was written into the store, even if the task has changed the file's name.
+    /// Saves the stream in the store, even if the task has renamed or deleted the file.
     fn store_file(
         &self,
         store: &ContentStore,
         slot: BorrowedFd<'_>,
-        own: &Stat,
+        file_stat: &Stat,
     ) -> io::Result<Digest> {
-        if self.is_unchanged(slot, own) {
+        if self.is_unchanged(slot, file_stat) {
             // A task that runs as root may have made the file immutable.
             remove_tree::clear_immutable(self.file.as_fd());
-            return collect_outputs::adopt(store, slot, self.name.to_bytes(), own);
+            return collect_outputs::adopt(store, slot, self.name.to_bytes(), file_stat);
         }
         let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
         let imported = store.import(path.as_ref());
         Ok(imported?.0)
     }
 
-    /// Returns whether the file, whose attributes are `own`, has its original name and permissions
+    /// Returns whether the file, whose attributes are `file_stat`, has its original name and permissions
     /// and no other hard link.
-    fn is_unchanged(&self, slot: BorrowedFd<'_>, own: &Stat) -> bool {
-        let found = rustix::fs::statat(slot, self.name, AtFlags::SYMLINK_NOFOLLOW);
-        let mode = Mode::from_raw_mode(own.st_mode);
-        own.st_nlink == 1
+    fn is_unchanged(&self, slot: BorrowedFd<'_>, file_stat: &Stat) -> bool {
+        let path_stat = rustix::fs::statat(slot, self.name, AtFlags::SYMLINK_NOFOLLOW);
+        let mode = Mode::from_raw_mode(file_stat.st_mode);
+        file_stat.st_nlink == 1
             && mode == Mode::RUSR | Mode::WUSR
-            && found.is_ok_and(|found| (found.st_dev, found.st_ino) == (own.st_dev, own.st_ino))
+            && path_stat.is_ok_and(|path_stat| (path_stat.st_dev, path_stat.st_ino) == (file_stat.st_dev, file_stat.st_ino))
     }
 }

@@ -14,7 +14,7 @@ use super::file_access::Restriction;
 use super::layer::Mounts;
 use super::message::Confinement;
 
-/// The side of a [`fork_process`] that this process is.
+/// Which side of [`fork_process`] the current process is on.
 pub(super) enum Fork {
     /// The calling process, which gets the child's PID.
     Parent(Pid),
@@ -22,18 +22,18 @@ pub(super) enum Fork {
     Child,
 }
 
-/// Forks this process. The child is in a new user namespace if `confinement` has one.
+/// Forks this process. With `Confinement::UserNamespace`, the child starts in a new user namespace.
 ///
 /// # Safety
-/// No other thread of this process may hold a lock that the copy needs, such as the allocator's. The copy must leave
-/// by `_exit` and never return into the frames of its caller.
+/// No other thread may hold a lock that the child needs, such as the allocator's. The child must
+/// terminate with `_exit` and never return from the calling function.
 pub(super) unsafe fn fork_process(confinement: Confinement) -> io::Result<Fork> {
     let namespaces = match confinement {
         Confinement::UserNamespace => libc::CLONE_NEWUSER,
         Confinement::MountNamespace | Confinement::Subreaper => 0,
     };
     let flags = libc::c_long::from(namespaces | libc::SIGCHLD);
-    // SAFETY: without a stack of its own and without CLONE_VM the call behaves as fork does.
+    // SAFETY: without a new stack and without `CLONE_VM`, `clone` behaves like `fork`.
     let pid = unsafe { libc::syscall(libc::SYS_clone, flags, 0_usize, 0_usize, 0_usize, 0_usize) };
     match pid {
         -1 => Err(io::Error::last_os_error()),
@@ -59,8 +59,8 @@ pub(super) fn enter_mount_namespace(confinement: Confinement) -> Mounts {
 /// Ensures that `/proc` belongs to this process's PID namespace. After `unshare --pid` it does not,
 /// and signals would go to the wrong processes.
 pub(super) fn ensure_own_proc() -> io::Result<()> {
-    let own = std::process::id().to_string();
-    if std::fs::read_link("/proc/self").is_ok_and(|found| found.as_os_str() == own.as_str()) {
+    let our_pid = std::process::id().to_string();
+    if std::fs::read_link("/proc/self").is_ok_and(|target| target.as_os_str() == our_pid.as_str()) {
         return Ok(());
     }
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
@@ -78,10 +78,10 @@ pub(super) fn ensure_own_proc() -> io::Result<()> {
 /// each other. Returns `None` before Linux 6.12, and where Landlock is disabled.
 pub(super) fn create_signal_scope() -> Option<OwnedFd> {
     const LANDLOCK_SCOPE_SIGNAL: u64 = 1 << 1;
-    // `struct landlock_ruleset_attr`: rights to files, rights to the network, scopes.
+    // The fields of `struct landlock_ruleset_attr`: file system rights, network rights and scopes.
     let attributes = [0, 0, LANDLOCK_SCOPE_SIGNAL];
     let length = size_of_val(&attributes);
-    // SAFETY: the pointer is good for reads of that length.
+    // SAFETY: the pointer is valid for reads of `length` bytes.
     let fd = unsafe {
         libc::syscall(
             libc::SYS_landlock_create_ruleset,
@@ -110,20 +110,21 @@ pub(super) struct ProcessSettings<'a> {
     /// Resource limits as (resource, soft limit, hard limit). Limits that cannot be set are left
     /// unchanged.
     pub limits: &'a [(u8, u64, u64)],
-    /// The ruleset of [`create_signal_scope`], if the process is to be restricted by it.
+    /// A ruleset from [`create_signal_scope`] to apply to the process.
     pub signal_scope: Option<BorrowedFd<'a>>,
     pub restriction: Option<&'a Restriction>,
 }
 
-/// Starts a program as a child that leads a process group. It inherits this process's standard streams and all
-/// descriptors without close-on-exec, and no signal is blocked.
+/// Starts a program in a new process group, with no signals blocked. It inherits this process's
+/// standard streams and all descriptors without close-on-exec.
 ///
-/// The child borrows this process's memory until it executes, so nothing is copied, and this process waits meanwhile.
-/// Two supervisors start a fifth more tiny programs this way than with `posix_spawn`, which sets 64 signals one by one
-/// and maps a stack each time.
+/// As with `vfork`, the child shares this process's memory until it calls `execve`, and this
+/// process is suspended meanwhile. Measured with two supervisors, this starts 20 % more tiny
+/// programs than `posix_spawn`, which resets 64 signals one by one and maps a new stack each time.
 ///
 /// # Safety
-/// `program` is a text that ends in NUL; `argv` and `environment` are pointers to such texts and end in a null pointer.
+/// `program` must point to a NUL-terminated string. `argv` and `environment` must be
+/// null-terminated arrays of such pointers.
 pub(super) unsafe fn spawn_program(
     program: *const libc::c_char,
     argv: &[*const libc::c_char],
@@ -148,15 +149,15 @@ pub(super) unsafe fn spawn_program(
             .map_or(std::ptr::null(), std::ptr::from_ref),
         error: 0,
     };
-    let top = stack.as_mut_ptr_range().end;
+    let stack_top = stack.as_mut_ptr_range().end;
     let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
-    // SAFETY: the stack is ours and aligned, and what the child touches lives until it has executed or left, because
-    // CLONE_VFORK holds this call until then.
-    let pid = unsafe { libc::clone(exec_child, top.cast(), flags, (&raw mut args).cast()) };
+    // SAFETY: the stack is exclusively ours and aligned. `CLONE_VFORK` blocks this call until the
+    // child has called `execve` or exited, so everything that the child uses stays alive.
+    let pid = unsafe { libc::clone(exec_child, stack_top.cast(), flags, (&raw mut args).cast()) };
     let Some(pid) = Pid::from_raw(pid).filter(|pid| pid.as_raw_pid() > 0) else {
         return Err(io::Error::last_os_error());
     };
-    // SAFETY: the child, which may have written here, is gone or has a memory of its own.
+    // SAFETY: the child has exited or called `execve`, so it can no longer write to this field.
     match unsafe { (&raw const args.error).read_volatile() } {
         0 => Ok(pid),
         error => {
@@ -166,7 +167,7 @@ pub(super) unsafe fn spawn_program(
     }
 }
 
-/// The settings of the new process, the arguments of `execve`, and the error if one fails.
+/// The data passed to `exec_child`, which stores `errno` in `error` if it fails.
 struct ExecArgs {
     dir: RawFd,
     umask: u32,
@@ -183,14 +184,15 @@ struct ExecArgs {
 
 extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
     let args = args.cast::<ExecArgs>();
-    // SAFETY: `spawn_program` waits with all of this in place. Only system calls happen here: the memory is borrowed,
-    // and the thread-local storage is the parent's.
+    // SAFETY: `spawn_program` is suspended and keeps `args` and its pointers valid. Apart from
+    // `apply`, this code only makes system calls, because it shares the parent's memory and
+    // thread-local storage.
     unsafe {
-        let mut none = MaybeUninit::uninit();
-        libc::sigemptyset(none.as_mut_ptr());
+        let mut empty_mask = MaybeUninit::uninit();
+        libc::sigemptyset(empty_mask.as_mut_ptr());
         libc::signal(libc::SIGPIPE, libc::SIG_DFL);
         libc::setpgid(0, 0);
-        libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), std::ptr::null_mut());
+        libc::sigprocmask(libc::SIG_SETMASK, empty_mask.as_ptr(), std::ptr::null_mut());
         libc::umask((*args).umask);
         // `apply` may allocate, because the parent is suspended and has no other thread.
         if let Some(Err(error)) = (*args).restriction.as_ref().map(Restriction::apply) {
@@ -198,15 +200,16 @@ extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
             libc::_exit(127);
         }
         if (*args).signal_scope != -1 {
-            // This fails beyond 16 nested rulesets. The outer ones still hold then.
+            // Ignore errors: this fails beyond 16 nested rulesets, and the outer rulesets still
+            // apply.
             libc::syscall(
                 libc::SYS_landlock_restrict_self,
                 (*args).signal_scope,
                 0_u32,
             );
         }
-        for at in 0..(*args).limits_count {
-            let (resource, soft, hard) = *(*args).limits.add(at);
+        for index in 0..(*args).limits_count {
+            let (resource, soft, hard) = *(*args).limits.add(index);
             set_limit(resource, soft, hard);
         }
         for number in 0..3 {
@@ -215,8 +218,8 @@ extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
                 libc::dup2(stream, number as i32);
             }
         }
-        let is_there = (*args).dir == -1 || libc::fchdir((*args).dir) == 0;
-        if is_there {
+        let has_entered_dir = (*args).dir == -1 || libc::fchdir((*args).dir) == 0;
+        if has_entered_dir {
             libc::execve((*args).program, (*args).argv, (*args).environment);
         }
         (&raw mut (*args).error).write_volatile(*libc::__errno_location());
@@ -227,26 +230,26 @@ extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
 /// Sets a resource limit of this process. If the hard limit cannot be raised, the soft limit is
 /// capped at the current hard limit.
 ///
-/// Makes system calls only.
+/// Only makes system calls, so it can run in `exec_child`.
 unsafe fn set_limit(resource: u8, soft: u64, hard: u64) {
-    let mut now = libc::rlimit {
+    let mut current_limit = libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,
     };
-    // SAFETY: the pointers are good for the calls; a number that is no resource is refused.
+    // SAFETY: the pointers are valid, and the kernel rejects an invalid resource number.
     unsafe {
         let resource = resource.into();
-        let wanted = libc::rlimit {
+        let requested_limit = libc::rlimit {
             rlim_cur: soft,
             rlim_max: hard,
         };
-        if libc::setrlimit(resource, &wanted) != 0 && libc::getrlimit(resource, &mut now) == 0 {
-            now.rlim_cur = if soft < now.rlim_max {
+        if libc::setrlimit(resource, &requested_limit) != 0 && libc::getrlimit(resource, &mut current_limit) == 0 {
+            current_limit.rlim_cur = if soft < current_limit.rlim_max {
                 soft
             } else {
-                now.rlim_max
+                current_limit.rlim_max
             };
-            libc::setrlimit(resource, &now);
+            libc::setrlimit(resource, &current_limit);
         }
     }
 }
@@ -261,7 +264,7 @@ pub(super) enum StandardStream {
 
 /// Replaces a standard stream by `fd`, for programs to inherit.
 pub(super) fn redirect(stream: StandardStream, fd: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: numbers 0 to 2 have no owner; std uses them as they are.
+    // SAFETY: no Rust value owns descriptors 0 to 2. std only refers to them by number.
     match unsafe { libc::dup2(fd.as_raw_fd(), stream as i32) } {
         -1 => Err(io::Error::last_os_error()),
         _ => Ok(()),
@@ -311,7 +314,7 @@ pub(super) fn reap(target: Option<Pid>, mode: WaitMode) -> io::Result<Reaped> {
         };
     let target = target.map_or(-1, Pid::as_raw_pid);
     let pid = loop {
-        // SAFETY: both pointers are good for writes of their type.
+        // SAFETY: both pointers are valid for writes.
         let pid = unsafe { libc::wait4(target, &mut status, options, usage.as_mut_ptr()) };
         match pid {
             -1 => match io::Error::last_os_error() {
@@ -332,19 +335,20 @@ pub(super) fn reap(target: Option<Pid>, mode: WaitMode) -> io::Result<Reaped> {
     } else {
         Ok(libc::WEXITSTATUS(status))
     };
-    let us = |time: libc::timeval| time.tv_sec as u64 * 1_000_000 + time.tv_usec as u64;
+    let to_micros = |time: libc::timeval| time.tv_sec as u64 * 1_000_000 + time.tv_usec as u64;
     Ok(Reaped::Child(ExitedProcess {
         pid,
         code,
-        user_us: us(usage.ru_utime),
-        system_us: us(usage.ru_stime),
+        user_us: to_micros(usage.ru_utime),
+        system_us: to_micros(usage.ru_stime),
         rss_bytes_max: usage.ru_maxrss as u64 * 1_024,
     }))
 }
 
-/// Blocks the signals that a terminal or a batch system sends to all of a job, and SIGCHLD.
+/// Blocks SIGCHLD, and the signals that a terminal or a batch system sends to every process in a
+/// job.
 ///
-/// They stay blocked in copies of this process; programs started by std have an empty mask again.
+/// Forked children inherit the mask. Programs started through std get an empty mask.
 pub(super) fn block_signals() -> io::Result<()> {
     let set = signal_set(&[
         libc::SIGCHLD,
@@ -389,11 +393,11 @@ fn signal_set(signals: &[i32]) -> libc::sigset_t {
 /// Consumes a pending SIGCHLD, so that `signals` becomes readable again with the next one.
 pub(super) fn drain_signals(signals: BorrowedFd<'_>) {
     let mut record = [0; size_of::<libc::signalfd_siginfo>()];
-    // One record is enough: SIGCHLD does not queue up, and a second read would cost a system call to find nothing.
+    // One read is enough, because pending SIGCHLD signals are merged.
     let _ = rustix::io::read(signals, &mut record);
 }
 
-/// Closes every descriptor from 3 on except `kept`.
+/// Closes all descriptors except the standard streams and `kept`.
 ///
 /// # Safety
 /// The owners of the closed descriptors must never be used or dropped again.
@@ -423,18 +427,20 @@ pub(super) unsafe fn close_all_except(kept: &[BorrowedFd<'_>]) -> io::Result<()>
     Ok(())
 }
 
-/// Closes the descriptors from `first` to `last` one by one: kernels before 5.9, and some containers, have no `close_range`.
+/// Closes the descriptors from `first` to `last` one by one. This is the fallback for kernels
+/// before 5.9 and containers that lack `close_range`.
 ///
 /// # Safety
 /// As for [`close_all_except`].
 unsafe fn close_listed(first: RawFd, last: u32) -> io::Result<()> {
     let entries = std::fs::read_dir("/proc/self/fd")?;
     let numbers = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    // Collected first, because reading the list takes a descriptor of its own.
+    // Finish the listing before closing anything, because the listing itself uses a descriptor.
     let numbers: Vec<RawFd> = numbers.collect();
     for fd in numbers {
         if fd >= first && u32::try_from(fd).is_ok_and(|fd| fd <= last) {
-            // SAFETY: the caller has no use for it. The descriptor of the list is closed already, which fails.
+            // SAFETY: the caller no longer uses the descriptor. Closing the listing's own
+            // descriptor a second time fails harmlessly.
             unsafe { libc::close(fd) };
         }
     }
@@ -445,7 +451,7 @@ unsafe fn close_listed(first: RawFd, last: u32) -> io::Result<()> {
 pub(super) fn cpu_time(pid: Pid) -> Span {
     let mut clock = 0;
     let mut time = MaybeUninit::<libc::timespec>::uninit();
-    // SAFETY: both pointers are good for writes of their type.
+    // SAFETY: both pointers are valid for writes.
     let is_known = unsafe {
         libc::clock_getcpuclockid(pid.as_raw_pid(), &mut clock) == 0
             && libc::clock_gettime(clock, time.as_mut_ptr()) == 0
@@ -453,14 +459,14 @@ pub(super) fn cpu_time(pid: Pid) -> Span {
     if !is_known {
         return Span::ZERO;
     }
-    // SAFETY: the call has filled it in.
+    // SAFETY: `clock_gettime` succeeded, so `time` is initialised.
     let time = unsafe { time.assume_init() };
     Span(time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000)
 }
 
 /// Returns whether this process has more than one child.
 pub(super) fn has_several_children() -> bool {
-    // Without that file the answer is unknown, and the worse case is assumed.
+    // If the kernel does not provide this file, conservatively assume several children.
     std::fs::read_to_string("/proc/thread-self/children")
         .map_or(true, |pids| pids.split_ascii_whitespace().count() > 1)
 }

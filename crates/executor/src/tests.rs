@@ -1,5 +1,6 @@
-//! Tests with real processes. The fork server is this test binary, started to run only
-//! [`fork_server_process`].
+//! Shared fixtures for the executor's tests, which start real fork servers, slot supervisors and
+//! tasks. To get a fork server, a test runs this test binary again with only
+//! [`fork_server_process`] selected.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -35,53 +36,55 @@ mod software;
 mod trees;
 mod unpack;
 
-/// Not a test: the process that tests start as their fork server.
+/// Not a test: this is the entry point of the fork server that tests start.
 #[test]
 fn fork_server_process() {
-    if std::env::args().any(|message| message == FORK_SERVER) {
+    if std::env::args().any(|arg| arg == FORK_SERVER) {
         run_fork_server();
     }
 }
 
-/// Not a test: a worker that [`deaths`] kills. It runs a task that leaves daemons behind, and
-/// prints its fork server's PID.
+/// Not a test: this is the entry point of a worker that the [`deaths`] tests kill. It starts a task
+/// that spawns daemons, and prints its fork server's PID.
 #[test]
 fn worker_process() {
     let argv: Vec<String> = std::env::args().collect();
-    let Some(at) = argv.iter().position(|message| message == WORKER) else {
+    let Some(index) = argv.iter().position(|arg| arg == WORKER) else {
         return;
     };
-    let confinement = CONFINEMENTS[argv[at + 6].parse::<usize>().expect("an index")];
-    let world = World::at(PathBuf::from(&argv[at + 2]), confinement);
+    let confinement = CONFINEMENTS[argv[index + 6].parse::<usize>().expect("an index")];
+    let world = World::at(PathBuf::from(&argv[index + 2]), confinement);
     let mut supervisor = world.supervisor(0);
-    supervisor.start(&daemons(&argv[at + 4]));
+    supervisor.start(&daemons(&argv[index + 4]));
     println!("ready {}", world.fork_server.pid());
-    // The connection ends if the fork server is killed first.
+    // Block until this process is killed, or until the fork server's death closes the connection.
     supervisor.receive();
 }
 
-/// The best confinement that this user has, and that of an ordinary user without options.
+/// The strongest confinement, and the default for an unprivileged user.
 const CONFINEMENTS: [Confinement; 2] = [Confinement::MountNamespace, Confinement::Subreaper];
 
-/// Returns each confinement that this user can have.
+/// Returns every confinement that is available to the current user.
 fn all_confinements() -> Vec<Confinement> {
-    let mut all = vec![Confinement::UserNamespace, Confinement::Subreaper];
+    let mut confinements = vec![Confinement::UserNamespace, Confinement::Subreaper];
     if require_root("a mount namespace without a user namespace") {
-        all.push(Confinement::MountNamespace);
+        confinements.push(Confinement::MountNamespace);
     }
-    all
+    confinements
 }
 
-/// Test filters that exclude nothing. The test harness ignores them; the helper processes read their role from them.
+/// Markers that tell a helper process its role. They are passed as `--skip` filters that match no
+/// test, so the test harness ignores them.
 const FORK_SERVER: &str = "the-fork-server";
 const WORKER: &str = "a-worker-to-be-killed";
 
-/// Returns a command that starts this test binary, to run only `test` with `marks` among its arguments.
-fn again(test: &str, marks: &[&str]) -> Command {
+/// Returns a command that runs only `test` from this test binary, passing each of `markers` as a
+/// `--skip` argument.
+fn again(test: &str, markers: &[&str]) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the test binary"));
     command.args([test, "--exact", "--nocapture", "--test-threads=1"]);
-    for mark in marks {
-        command.args(["--skip", mark]);
+    for marker in markers {
+        command.args(["--skip", marker]);
     }
     command
 }
@@ -139,7 +142,7 @@ impl World {
         )
     }
 
-    /// The sandbox of a slot.
+    /// Returns the path of a slot's sandbox.
     fn sandbox(&self, slot: u32) -> PathBuf {
         self.root
             .canonicalize()
@@ -184,7 +187,7 @@ impl World {
         children(self.fork_server.pid())
     }
 
-    /// Stops the fork server and checks that no process and no file is left.
+    /// Stops the fork server, checks that it has exited, and removes the test directory.
     fn close(self) {
         let fork_server = self.fork_server.pid();
         drop(self.fork_server);
@@ -210,9 +213,9 @@ impl Supervisor {
         }
     }
 
-    fn send(&mut self, message: &ToSupervisor) {
+    fn send(&mut self, arg: &ToSupervisor) {
         let mut frame = Vec::new();
-        encode(message, &mut frame);
+        encode(arg, &mut frame);
         self.link
             .stream
             .write_all(&frame)
@@ -227,8 +230,8 @@ impl Supervisor {
     fn receive(&mut self) -> Option<FromSupervisor> {
         let mut bytes = [0; 4096];
         loop {
-            if let Some(message) = self.decoder.next_message().expect("well formed") {
-                return Some(message);
+            if let Some(arg) = self.decoder.next_message().expect("well formed") {
+                return Some(arg);
             }
             match self.link.stream.read(&mut bytes) {
                 Ok(0) | Err(_) => return None,
@@ -300,25 +303,26 @@ fn text(stream: &CapturedStream) -> &str {
     std::str::from_utf8(&stream.tail).expect("text")
 }
 
-/// A task that never ends, with a child, a daemon that ignores signals, and a process in a session of its own that
-/// forked twice. All have `mark` in their environment. Each creates a file in the sandbox when it has started.
-fn daemons(mark: &str) -> RunSpec {
+/// Returns a task that runs until it is killed. It starts a child, a daemon that ignores signals,
+/// and a double-forked process in its own session. Each process has `marker` in its environment, and
+/// creates a file in the sandbox once it has started.
+fn daemons(marker: &str) -> RunSpec {
     let mut run = sh("sh -c 'touch a; sleep 1000; :' & \
          setsid -f sh -c 'trap \"\" TERM HUP INT; touch b; sleep 1000; :'; \
          (setsid sh -c '(touch c; sleep 1000; :) &' &); \
          touch d; sleep 1000; :");
-    run.environment.push(("MARK".into(), mark.into()));
+    run.environment.push(("MARK".into(), marker.into()));
     run
 }
 
 /// Waits until all processes of [`daemons`] have started.
-fn until_daemons_live(sandbox: &Path, mark: &str) {
+fn until_daemons_live(sandbox: &Path, marker: &str) {
     until("the daemons live", || {
         ["a", "b", "c", "d"]
             .iter()
             .all(|name| sandbox.join(name).exists())
     });
-    assert!(marked(mark).len() >= 4, "their mark is seen");
+    assert!(marked(marker).len() >= 4, "their mark is seen");
 }
 
 /// Waits until a task has created `path`.
@@ -331,20 +335,20 @@ fn send_signal(process: Pid, signal: Signal) {
     rustix::process::kill_process(process, signal).expect("it lives");
 }
 
-/// A mark that no other test uses.
+/// Returns a unique string by which a test can find its processes.
 fn mark(name: &str) -> String {
     format!("muster-{name}-{}", std::process::id())
 }
 
-/// Returns the processes with `mark` in their environment.
-fn marked(mark: &str) -> Vec<i32> {
-    let all = fs::read_dir("/proc").expect("proc").flatten();
-    all.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+/// Returns the processes with `marker` in their environment.
+fn marked(marker: &str) -> Vec<i32> {
+    let entries = fs::read_dir("/proc").expect("proc").flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .filter(|pid: &i32| {
             let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
             variables
-                .windows(mark.len())
-                .any(|window| window == mark.as_bytes())
+                .windows(marker.len())
+                .any(|window| window == marker.as_bytes())
         })
         .collect()
 }
@@ -365,22 +369,22 @@ fn children(pid: u32) -> Vec<Pid> {
 }
 
 /// Polls `condition` every few milliseconds, for at most ten seconds.
-fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    // This pidfd never becomes ready, because it refers to this process.
-    let own = pidfd_open(rustix::process::getpid(), PidfdFlags::empty()).expect("a pidfd");
+fn until(description: &str, mut condition: impl FnMut() -> bool) {
+    // Sleep by polling a pidfd for this process, which never becomes ready.
+    let self_pidfd = pidfd_open(rustix::process::getpid(), PidfdFlags::empty()).expect("a pidfd");
     for _ in 0..2_000 {
         if condition() {
             return;
         }
-        pause(&own);
+        pause(&self_pidfd);
     }
-    panic!("never: {what}");
+    panic!("never: {description}");
 }
 
-fn pause(own: &OwnedFd) {
+fn pause(self_pidfd: &OwnedFd) {
     let timeout = Timespec {
         tv_sec: 0,
         tv_nsec: 5_000_000,
     };
-    poll(&mut [PollFd::new(own, PollFlags::IN)], Some(&timeout)).expect("poll");
+    poll(&mut [PollFd::new(self_pidfd, PollFlags::IN)], Some(&timeout)).expect("poll");
 }

@@ -29,7 +29,7 @@ use muster_store::content::times_of;
 pub(super) enum UnpackError {
     /// The archive is invalid.
     Fault(ArchiveFault),
-    /// The archive exceeds a limit of the run.
+    /// The archive exceeds one of the run's limits.
     Exhausted {
         resource: Resource,
         measured: u64,
@@ -37,7 +37,7 @@ pub(super) enum UnpackError {
     },
     /// The archive does not match its digest.
     Corrupt,
-    /// The disk failed.
+    /// An IO error occurred.
     Disk(io::Error),
 }
 
@@ -62,14 +62,14 @@ pub(super) struct Unpacked {
     pub directories: Vec<DirectoryAttributes>,
 }
 
-/// A directory, and the attributes that it is to get.
+/// A directory, and the attributes to apply to it later.
 #[derive(Debug)]
 pub(super) struct DirectoryAttributes {
     pub name: RelPath,
     pub attributes: FileAttributes,
 }
 
-/// Returns the name under which an entry is unpacked; none if it is left out.
+/// Maps an entry's name to the name under which it is unpacked, or to `None` to skip the entry.
 pub(super) type Selection<'a> = &'a dyn Fn(RelPath) -> Option<RelPath>;
 
 /// Unpacks an archive into the directory `name` of `sandbox`, or into the sandbox itself if the name is empty.
@@ -80,7 +80,7 @@ pub(super) struct Unpacker<'a> {
     umask: Mode,
     files: u64,
     files_max: u64,
-    /// The directory of the last entry, which the next one often shares.
+    /// The previous entry's parent directory, cached because consecutive entries often share it.
     last: Option<(String, OwnedFd)>,
     unpacked: Unpacked,
 }
@@ -111,23 +111,23 @@ impl<'a> Unpacker<'a> {
 
     /// Unpacks the archive in `contents`, which must have this digest.
     pub fn unpack(mut self, contents: impl Read, digest: Digest) -> Result<Unpacked, UnpackError> {
-        let hashed = HashingReader {
+        let hashing_reader = HashingReader {
             contents,
             hasher: blake3::Hasher::new(),
         };
-        let mut reader = BufReader::with_capacity(BUFFER_BYTES, hashed);
+        let mut reader = BufReader::with_capacity(BUFFER_BYTES, hashing_reader);
         let start = reader.fill_buf().map_err(UnpackError::Disk)?;
-        let unpacked = match start {
+        let result = match start {
             [0x1f, 0x8b, ..] => self.unpack_entries(MultiGzDecoder::new(&mut reader)),
             _ => self.unpack_entries(&mut reader),
         };
-        // The digest also covers what follows the end of the archive.
+        // Read to the end, because the digest also covers any data after the end-of-archive marker.
         io::copy(&mut reader, &mut io::sink()).map_err(UnpackError::Disk)?;
-        let found = reader.into_inner().hasher.finalize();
-        if *found.as_bytes() != digest.0 {
+        let actual_hash = reader.into_inner().hasher.finalize();
+        if *actual_hash.as_bytes() != digest.0 {
             return Err(UnpackError::Corrupt);
         }
-        unpacked.map(|()| self.unpacked)
+        result.map(|()| self.unpacked)
     }
 
     fn unpack_entries(&mut self, reader: impl Read) -> Result<(), UnpackError> {
@@ -161,8 +161,8 @@ impl<'a> Unpacker<'a> {
                     modified_ns: modified_ns.unwrap_or(seconds.saturating_mul(1_000_000_000)),
                 };
                 let name = name.unwrap_or_else(|| header.path_bytes().into_owned());
-                let own_link = || header.link_name_bytes().map(|link| link.into_owned());
-                let link = link.or_else(own_link).unwrap_or_default();
+                let header_link = || header.link_name_bytes().map(|link| link.into_owned());
+                let link = link.or_else(header_link).unwrap_or_default();
                 self.unpack_entry(&mut entry, &name, &link, attributes)?;
             }
         }
@@ -177,7 +177,7 @@ impl<'a> Unpacker<'a> {
         attributes: FileAttributes,
     ) -> Result<(), UnpackError> {
         let Some(name) = self.sandbox_path(name)? else {
-            // The archive's own top, `./`, is the directory in which it is unpacked.
+            // The entry `./` carries the attributes of the target directory itself.
             let name = self.name.clone();
             let directory = DirectoryAttributes { name, attributes };
             self.unpacked.directories.push(directory);
@@ -208,7 +208,7 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
-    /// Returns the path within the sandbox of the archive's entry `name`; `None` for the archive's top.
+    /// Converts an entry's name into a path in the sandbox. Returns `None` for the archive's root.
     fn sandbox_path(&self, name: &[u8]) -> Result<Option<RelPath>, ArchiveFault> {
         let name = os_text::encode_except(name, char::is_control);
         if name.starts_with('/') {
@@ -219,12 +219,12 @@ impl<'a> Unpacker<'a> {
         if parts.is_empty() {
             return Ok(None);
         }
-        let full = match self.name.as_str() {
+        let path = match self.name.as_str() {
             HERE => parts.join("/"),
             directory => format!("{directory}/{}", parts.join("/")),
         };
-        let full = RelPath::new(&full).map_err(|_| ArchiveFault::LeadsOut)?;
-        Ok(Some(full))
+        let path = RelPath::new(&path).map_err(|_| ArchiveFault::LeadsOut)?;
+        Ok(Some(path))
     }
 
     fn count_file(&mut self) -> Result<(), UnpackError> {
@@ -257,25 +257,25 @@ impl<'a> Unpacker<'a> {
         Ok(dir)
     }
 
-    /// Opens the directory of `name` and removes an existing entry of that name. Returns the directory and the last
-    /// component.
+    /// Opens the parent directory of `name` and removes any existing entry with that name. Returns
+    /// the directory and the file name.
     fn prepare_entry<'n>(
         &mut self,
         name: &'n RelPath,
     ) -> Result<(BorrowedFd<'_>, Cow<'n, [u8]>), UnpackError> {
-        let (parent, last) = name
+        let (parent, file_name) = name
             .as_str()
             .rsplit_once('/')
             .unwrap_or(("", name.as_str()));
-        let last = os_text::decode(last);
+        let file_name = os_text::decode(file_name);
         let dir = match self.last.take() {
             // The cached directory is still inside the sandbox, because no task is running yet.
-            Some((known, dir)) if known == parent => dir,
+            Some((cached_path, dir)) if cached_path == parent => dir,
             Some(_) | None => self.open_or_create_dir(parent)?,
         };
         let dir: &OwnedFd = &self.last.insert((parent.to_owned(), dir)).1;
-        match rustix::fs::unlinkat(dir, &*last, AtFlags::empty()) {
-            Ok(()) | Err(Errno::NOENT) => Ok((dir.as_fd(), last)),
+        match rustix::fs::unlinkat(dir, &*file_name, AtFlags::empty()) {
+            Ok(()) | Err(Errno::NOENT) => Ok((dir.as_fd(), file_name)),
             Err(Errno::ISDIR | Errno::PERM) => Err(ArchiveFault::Malformed.into()),
             Err(errno) => Err(errno.into()),
         }
@@ -288,16 +288,16 @@ impl<'a> Unpacker<'a> {
         attributes: FileAttributes,
     ) -> Result<(), UnpackError> {
         let size = entry.header().entry_size().map_err(malformed)?;
-        let (parent, last) = self.prepare_entry(name)?;
+        let (parent, file_name) = self.prepare_entry(name)?;
         let flags =
             OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = rustix::fs::openat(parent, &*last, flags, Mode::RUSR | Mode::WUSR)?;
+        let file = rustix::fs::openat(parent, &*file_name, flags, Mode::RUSR | Mode::WUSR)?;
         let mut file = SparseWriter::new(file.into());
         let mut buffer = vec![0; BUFFER_BYTES.min(size as usize)];
-        let mut left = size;
-        while left > 0 {
-            let most = left.min(buffer.len() as u64) as usize;
-            let count = match entry.read(&mut buffer[..most]) {
+        let mut bytes_left = size;
+        while bytes_left > 0 {
+            let chunk_bytes = bytes_left.min(buffer.len() as u64) as usize;
+            let count = match entry.read(&mut buffer[..chunk_bytes]) {
                 Ok(0) => return Err(ArchiveFault::Malformed.into()),
                 Ok(count) => count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
@@ -305,7 +305,7 @@ impl<'a> Unpacker<'a> {
             };
             file.write_all(&buffer[..count])
                 .map_err(UnpackError::Disk)?;
-            left -= count as u64;
+            bytes_left -= count as u64;
         }
         let file = file.finish().map_err(UnpackError::Disk)?;
         let mode = Mode::from_raw_mode(u32::from(attributes.mode));
@@ -325,23 +325,23 @@ impl<'a> Unpacker<'a> {
         if target.is_empty() || target.contains(&0) {
             return Err(ArchiveFault::Malformed.into());
         }
-        let (parent, last) = self.prepare_entry(name)?;
-        rustix::fs::symlinkat(target, parent, &*last)?;
+        let (parent, file_name) = self.prepare_entry(name)?;
+        rustix::fs::symlinkat(target, parent, &*file_name)?;
         let times = times_of(attributes.modified_ns);
-        rustix::fs::utimensat(parent, &*last, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+        rustix::fs::utimensat(parent, &*file_name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
         Ok(())
     }
 
     /// Creates a hard link to an unpacked file.
     fn create_hard_link(&mut self, name: &RelPath, target: &RelPath) -> Result<(), UnpackError> {
-        let (to, old) = target
+        let (target_dir, target_name) = target
             .as_str()
             .rsplit_once('/')
             .unwrap_or(("", target.as_str()));
-        let to = self.open_or_create_dir(to)?;
-        let (parent, last) = self.prepare_entry(name)?;
-        let old = os_text::decode(old);
-        match crate::second_name::link_or_copy(to.as_fd(), &old, parent.as_fd(), &last) {
+        let target_dir = self.open_or_create_dir(target_dir)?;
+        let (parent, file_name) = self.prepare_entry(name)?;
+        let target_name = os_text::decode(target_name);
+        match crate::second_name::link_or_copy(target_dir.as_fd(), &target_name, parent.as_fd(), &file_name) {
             Err(error)
                 if matches!(
                     Errno::from_io_error(&error),
@@ -350,8 +350,8 @@ impl<'a> Unpacker<'a> {
             {
                 Err(ArchiveFault::Malformed.into())
             }
-            linked => {
-                Ok(linked.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))?)
+            result => {
+                Ok(result.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))?)
             }
         }
     }
@@ -374,7 +374,7 @@ impl EntryExtensions {
                 b"path" => self.name = Some(extension.value_bytes().to_vec()),
                 b"linkpath" => self.link = Some(extension.value_bytes().to_vec()),
                 b"mtime" => self.modified_ns = archive::parse_time(extension.value_bytes()),
-                // A size that does not fit into the header: 8 GiB or more.
+                // Reject PAX sizes, which are needed only for files of 8 GiB or more.
                 b"size" => return Err(ArchiveFault::Irregular.into()),
                 _ => {}
             }
@@ -383,7 +383,7 @@ impl EntryExtensions {
     }
 }
 
-/// Reads an extension, without the NUL that ends a name.
+/// Reads an extension entry's data, without a trailing NUL.
 fn read_extension(entry: &mut impl Read) -> Result<Vec<u8>, UnpackError> {
     let mut text = Vec::new();
     entry
@@ -399,12 +399,13 @@ fn read_extension(entry: &mut impl Read) -> Result<Vec<u8>, UnpackError> {
     Ok(text)
 }
 
-/// Converts an error in reading the archive: it is malformed or truncated.
+/// Maps any error from reading the archive to `ArchiveFault::Malformed`.
 fn malformed(_: io::Error) -> UnpackError {
     ArchiveFault::Malformed.into()
 }
 
-/// Converts an error in opening a directory of an entry's path.
+/// Maps an error from opening an entry's parent directory. A file or symbolic link in the path
+/// makes the archive invalid.
 fn open_error(error: io::Error) -> UnpackError {
     match error.raw_os_error() {
         Some(libc::ENOTDIR | libc::ELOOP) => ArchiveFault::LeadsOut.into(),
@@ -426,7 +427,7 @@ impl<R: Read> Read for HashingReader<R> {
     }
 }
 
-/// Bytes read and written at once.
+/// The size of the copy buffers.
 const BUFFER_BYTES: usize = 256 << 10;
 /// The maximum length of an extension, enough for the longest name and its accompanying fields.
 const EXTENSION_BYTES_MAX: u64 = 64 << 10;

@@ -1,4 +1,4 @@
-//! Measures a running task's memory and process count, and kills the task if it exceeds a limit.
+//! Polls a running task's memory use and process count, and reports when it exceeds a limit.
 
 use muster_proto::limits::PROCESSES_MAX;
 use muster_proto::outcome::Resource;
@@ -24,7 +24,7 @@ pub(super) struct UsageWatch {
 }
 
 impl UsageWatch {
-    /// Returns the watch of a run that starts now.
+    /// Starts monitoring a run.
     pub fn new(bytes_max: Option<u64>, is_enforced: bool, now: Time) -> Self {
         Self {
             bytes_max,
@@ -35,8 +35,8 @@ impl UsageWatch {
         }
     }
 
-    /// Measures the task if a check is due, and returns the exit reason of one that exceeds a limit.
-    /// Registers the task's process groups with `guard`.
+    /// Measures the task if a check is due, and returns an exit reason if it exceeds a limit. Also
+    /// registers the task's process groups with `guard`.
     pub fn check(
         &mut self,
         clock: &Clock,
@@ -54,7 +54,7 @@ impl UsageWatch {
         let pause = Span(now.since(started).0.saturating_mul(PAUSE_FACTOR));
         self.next_check = now + self.interval.max(pause);
         if self.bytes_max.is_none() || self.is_enforced {
-            // Polling does not enforce a memory limit here, so it can back off.
+            // Back off, because no memory limit depends on polling in this case.
             self.interval = (self.interval + self.interval).min(INTERVAL_MAX);
         }
         exceeded
@@ -77,7 +77,8 @@ impl UsageWatch {
         let mut measured: u64 = resident.sum();
         let limit = self.bytes_max.unwrap_or(u64::MAX);
         if measured > limit {
-            // Pages that several processes share were counted for each of them.
+            // Measure again with proportional set sizes, because summing resident sizes counts
+            // shared pages once per process.
             let shares = processes.iter().map(|process| proportional_bytes(*process));
             measured = shares.sum();
         }
@@ -107,7 +108,8 @@ impl UsageWatch {
 
 /// Returns the resident set size of a process, or 0 if it has exited.
 fn resident_bytes(process: Pid) -> u64 {
-    // The kernel writes `statm` many times faster than `status`. Its second number counts pages.
+    // Use `statm`, which the kernel generates much faster than `status`. Its second field is the
+    // number of resident pages.
     let text = process_tree::read_proc_file(format!("/proc/{}/statm", process.as_raw_pid()));
     let pages = text
         .split(' ')
@@ -128,7 +130,7 @@ fn proportional_bytes(process: Pid) -> u64 {
     share.map_or_else(|| resident_bytes(process), |share| share << 10)
 }
 
-/// Returns the value of `key` in `/proc/PID/file`.
+/// Returns the value of `key`, in KiB, from the process's `/proc` file named `file`.
 fn kilobytes(process: Pid, file: &str, key: &str) -> Option<u64> {
     let text = process_tree::read_proc_file(format!("/proc/{}/{file}", process.as_raw_pid()));
     let line = text.lines().find_map(|line| line.strip_prefix(key))?;

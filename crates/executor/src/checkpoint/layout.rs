@@ -1,5 +1,5 @@
-//! The metadata of a snapshot: deletions, directories, links, permissions and the holes of sparse
-//! files.
+//! Records and restores a sandbox's layout, which is everything that a checkpoint snapshot needs
+//! besides file contents: deletions, directories, links, permissions and the holes in sparse files.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::CString;
@@ -21,7 +21,6 @@ use crate::remove_tree;
 use crate::sandbox::open_directory;
 use crate::staged_files::StagedFiles;
 
-/// The layout of a sandbox.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Layout {
     /// The inputs that the task has deleted.
@@ -36,7 +35,7 @@ enum Entry {
         mode: u32,
         modified_ns: i64,
     },
-    /// A file whose contents the snapshot has. Each hole is an offset and a length.
+    /// A regular file, whose contents are stored separately. Each hole is an offset and a length.
     File {
         mode: u32,
         holes: Vec<(u64, u64)>,
@@ -54,13 +53,13 @@ struct Reader<'a> {
     run: &'a RunSpec,
     staged: &'a StagedFiles,
     patterns: Vec<PathPattern>,
-    /// Whether new files that no option names are saved.
+    /// Whether to also save new files that are not declared as outputs.
     saves_all: bool,
-    /// The targets of saved links.
+    /// The targets of the saved symbolic links.
     linked: BTreeSet<RelPath>,
     /// The original permissions of the entries that had to be made readable.
     modes: HashMap<RelPath, u32>,
-    /// The path of the working directory, with a slash at its end.
+    /// The path of the working directory, with a trailing slash.
     top: Vec<u8>,
     inodes: HashMap<(u64, u64), RelPath>,
     layout: Layout,
@@ -119,8 +118,8 @@ impl Layout {
     /// Applies the layout to a sandbox that already contains the snapshot's files.
     pub fn apply(&self, work: BorrowedFd<'_>) -> io::Result<()> {
         for (name, entry) in &self.entries {
-            let (dir, last) = open_parent(work, name)?;
-            entry.restore(work, dir.as_fd(), &last)?;
+            let (dir, file_name) = open_parent(work, name)?;
+            entry.restore(work, dir.as_fd(), &file_name)?;
         }
         // Directories come last, because they may be read-only and because creating an entry
         // changes their modification time.
@@ -141,10 +140,11 @@ impl Reader<'_> {
         self.layout.entries.clear();
         self.undeclared.clear();
         self.inodes.clear();
-        let (mut pending, mut seen) = (vec![Vec::new()], 0);
-        while let Some(parent) = pending.pop().filter(|_| seen < SANDBOX_FILES_MAX) {
-            // The collection of outputs reports what cannot be read.
-            seen += self
+        let (mut pending, mut entry_count) = (vec![Vec::new()], 0);
+        while let Some(parent) = pending.pop().filter(|_| entry_count < SANDBOX_FILES_MAX) {
+            // Ignore errors here, because unreadable entries are reported when outputs are
+            // collected.
+            entry_count += self
                 .read_directory(work, &parent, &mut pending)
                 .unwrap_or(0);
         }
@@ -166,24 +166,24 @@ impl Reader<'_> {
             (names.len() as u64) < SANDBOX_FILES_MAX
         })?;
         names.sort();
-        for last in &names {
+        for file_name in &names {
             let path = match parent {
-                [] => last.to_bytes().to_vec(),
-                _ => [parent, b"/", last.to_bytes()].concat(),
+                [] => file_name.to_bytes().to_vec(),
+                _ => [parent, b"/", file_name.to_bytes()].concat(),
             };
-            let found = rustix::fs::statat(&dir, last, AtFlags::SYMLINK_NOFOLLOW)?;
+            let stat = rustix::fs::statat(&dir, file_name, AtFlags::SYMLINK_NOFOLLOW)?;
             if let Ok(name) = RelPath::of_bytes(&path) {
-                if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
+                if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
                     pending.push(path);
                 }
-                let entry = self.entry_of(&name, dir.as_fd(), last, &found);
+                let entry = self.entry_of(&name, dir.as_fd(), file_name, &stat);
                 if let Some(Entry::Directory { mode, .. } | Entry::File { mode, .. }) = &entry {
                     let is_directory = matches!(entry, Some(Entry::Directory { .. }));
                     let readable = mode | if is_directory { 0o500 } else { 0o400 };
                     if readable != *mode && self.modes.insert(name.clone(), *mode).is_none() {
                         rustix::fs::chmodat(
                             &dir,
-                            last,
+                            file_name,
                             Mode::from_raw_mode(readable),
                             AtFlags::empty(),
                         )?;
@@ -200,49 +200,49 @@ impl Reader<'_> {
         &mut self,
         name: &RelPath,
         dir: BorrowedFd<'_>,
-        last: &CString,
-        found: &Stat,
+        file_name: &CString,
+        stat: &Stat,
     ) -> Option<Entry> {
         let bytes = name.as_bytes();
         let mode = self
             .modes
             .get(name)
             .copied()
-            .unwrap_or(found.st_mode & 0o7777);
+            .unwrap_or(stat.st_mode & 0o7777);
         let is_saved = self.saves_all
             || self.staged.contains(&bytes)
             || self.staged.is_restored(&bytes)
             || self.is_declared(name)
             || self.is_linked(name);
-        let kind = FileType::from_raw_mode(found.st_mode);
+        let kind = FileType::from_raw_mode(stat.st_mode);
         if kind == FileType::Directory {
-            let modified_ns = found
+            let modified_ns = stat
                 .st_mtime
                 .saturating_mul(1_000_000_000)
-                .saturating_add(found.st_mtime_nsec as i64);
+                .saturating_add(stat.st_mtime_nsec as i64);
             let leads_to_output = self.run.outputs.iter().any(|output| output.overlaps(name));
             return (is_saved || leads_to_output).then_some(Entry::Directory { mode, modified_ns });
         }
-        if !is_saved || self.staged.is_unchanged(&bytes, found) {
+        if !is_saved || self.staged.is_unchanged(&bytes, stat) {
             return None;
         }
         if kind == FileType::Symlink {
-            let target = rustix::fs::readlinkat(dir, last, Vec::new())
+            let target = rustix::fs::readlinkat(dir, file_name, Vec::new())
                 .ok()?
                 .into_bytes();
             // Make absolute targets relative, because the next sandbox has a different path.
-            let within = target.strip_prefix(&self.top[..]);
-            let within =
-                within.map(|rest| [&b"../".repeat(name.parts().count() - 1), rest].concat());
-            return Some(Entry::Symlink(within.unwrap_or(target)));
+            let relative_target = target.strip_prefix(&self.top[..]);
+            let relative_target =
+                relative_target.map(|rest| [&b"../".repeat(name.parts().count() - 1), rest].concat());
+            return Some(Entry::Symlink(relative_target.unwrap_or(target)));
         }
         if kind != FileType::RegularFile {
             return (kind == FileType::Fifo).then_some(Entry::Pipe { mode });
         }
-        if found.st_nlink > 1 {
+        if stat.st_nlink > 1 {
             let first = self
                 .inodes
-                .entry((found.st_dev, found.st_ino))
+                .entry((stat.st_dev, stat.st_ino))
                 .or_insert_with(|| name.clone());
             if first != name {
                 return Some(Entry::HardLink(first.clone()));
@@ -251,23 +251,24 @@ impl Reader<'_> {
         if !self.is_declared(name) {
             self.undeclared.push(name.clone());
         }
-        let is_sparse = found.st_blocks.saturating_mul(512) < found.st_size;
-        let holes = is_sparse.then(|| holes_of(dir, last, found.st_size as u64).ok());
+        let is_sparse = stat.st_blocks.saturating_mul(512) < stat.st_size;
+        let holes = is_sparse.then(|| holes_of(dir, file_name, stat.st_size as u64).ok());
         Some(Entry::File {
             mode,
             holes: holes.flatten().unwrap_or_default(),
         })
     }
 
-    /// Whether a saved link leads to this name, to a directory above it, or through it.
+    /// Returns whether a saved symbolic link points to `name`, to one of its ancestors, or to a
+    /// path below it.
     fn is_linked(&self, name: &RelPath) -> bool {
         let text = name.as_str();
-        let mut tops = text
+        let mut ancestors = text
             .match_indices('/')
-            .map(|(at, _)| &text[..at])
+            .map(|(index, _)| &text[..index])
             .chain([text]);
         !self.linked.is_empty()
-            && tops.any(|top| RelPath::new(top).is_ok_and(|top| self.linked.contains(&top)))
+            && ancestors.any(|ancestor| RelPath::new(ancestor).is_ok_and(|ancestor| self.linked.contains(&ancestor)))
             || self
                 .linked
                 .range(name.clone()..)
@@ -275,15 +276,15 @@ impl Reader<'_> {
                 .any(|target| target.below(name).is_some())
     }
 
-    /// Notes the targets of the saved links. Returns whether there are new ones.
+    /// Records the targets of the saved symbolic links. Returns whether any target is new.
     fn add_link_targets(&mut self) -> bool {
-        let known = self.linked.len();
+        let count_before = self.linked.len();
         for (name, entry) in &self.layout.entries {
             if let Entry::Symlink(target) = entry {
                 self.linked.extend(resolve_name(&name.as_bytes(), target));
             }
         }
-        self.linked.len() > known
+        self.linked.len() > count_before
     }
 
     fn is_declared(&self, name: &RelPath) -> bool {
@@ -294,17 +295,17 @@ impl Reader<'_> {
 }
 
 impl Entry {
-    fn restore(&self, work: BorrowedFd<'_>, dir: BorrowedFd<'_>, last: &CString) -> io::Result<()> {
-        let remove = || match remove_tree::remove_at(dir, last) {
+    fn restore(&self, work: BorrowedFd<'_>, dir: BorrowedFd<'_>, file_name: &CString) -> io::Result<()> {
+        let remove = || match remove_tree::remove_at(dir, file_name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
         };
         match self {
             Entry::Directory { .. } => {
-                make_directory(dir, last.to_bytes())?;
-                rustix::fs::fchmod(open_directory(dir, last)?, Mode::RWXU)?;
+                make_directory(dir, file_name.to_bytes())?;
+                rustix::fs::fchmod(open_directory(dir, file_name)?, Mode::RWXU)?;
             }
-            Entry::File { mode, holes } => restore_file(dir, last, *mode, holes)?,
+            Entry::File { mode, holes } => restore_file(dir, file_name, *mode, holes)?,
             Entry::HardLink(first) => {
                 let (first_dir, first) = open_parent(work, first)?;
                 remove()?;
@@ -312,16 +313,16 @@ impl Entry {
                     first_dir.as_fd(),
                     first.to_bytes(),
                     dir,
-                    last.to_bytes(),
+                    file_name.to_bytes(),
                 )?;
             }
             Entry::Symlink(target) => {
                 remove()?;
-                rustix::fs::symlinkat(&target[..], dir, last)?;
+                rustix::fs::symlinkat(&target[..], dir, file_name)?;
             }
             Entry::Pipe { mode } => {
                 remove()?;
-                rustix::fs::mknodat(dir, last, FileType::Fifo, Mode::from_raw_mode(*mode), 0)?;
+                rustix::fs::mknodat(dir, file_name, FileType::Fifo, Mode::from_raw_mode(*mode), 0)?;
             }
         }
         Ok(())
@@ -330,13 +331,13 @@ impl Entry {
 
 fn restore_file(
     dir: BorrowedFd<'_>,
-    last: &CString,
+    file_name: &CString,
     mode: u32,
     holes: &[(u64, u64)],
 ) -> io::Result<()> {
     let open = |access| {
         let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        rustix::fs::openat(dir, last, flags, Mode::empty())
+        rustix::fs::openat(dir, file_name, flags, Mode::empty())
     };
     let file = open(OFlags::RDONLY)?;
     if !holes.is_empty() {
@@ -344,7 +345,8 @@ fn restore_file(
         rustix::fs::fchmod(&file, Mode::RUSR | Mode::WUSR)?;
         let writable = open(OFlags::WRONLY)?;
         for &(offset, length) in holes {
-            // A file system without sparse files keeps the zeros.
+            // Ignore errors: on a file system without sparse files, the range stays filled with
+            // zeros.
             rustix::fs::fallocate(
                 &writable,
                 FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
@@ -362,22 +364,22 @@ fn restore_file(
     Ok(rustix::fs::fchmod(&file, Mode::from_raw_mode(mode))?)
 }
 
-fn holes_of(dir: BorrowedFd<'_>, last: &CString, bytes: u64) -> io::Result<Vec<(u64, u64)>> {
+fn holes_of(dir: BorrowedFd<'_>, file_name: &CString, bytes: u64) -> io::Result<Vec<(u64, u64)>> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = rustix::fs::openat(dir, last, flags, Mode::empty())?;
-    let (mut holes, mut at) = (Vec::new(), 0);
-    while at < bytes && holes.len() < HOLES_MAX {
-        let begins = rustix::fs::seek(&file, SeekFrom::Hole(at))?;
-        at = match rustix::fs::seek(&file, SeekFrom::Data(begins)) {
+    let file = rustix::fs::openat(dir, file_name, flags, Mode::empty())?;
+    let (mut holes, mut offset) = (Vec::new(), 0);
+    while offset < bytes && holes.len() < HOLES_MAX {
+        let hole_start = rustix::fs::seek(&file, SeekFrom::Hole(offset))?;
+        offset = match rustix::fs::seek(&file, SeekFrom::Data(hole_start)) {
             Err(Errno::NXIO) => bytes,
             data => data?,
         };
-        holes.extend((begins < at).then(|| (begins, at - begins)));
+        holes.extend((hole_start < offset).then(|| (hole_start, offset - hole_start)));
     }
     Ok(holes)
 }
 
-/// Opens the directory at `path` below `work`. No link is followed.
+/// Opens the directory at `path` below `work` without following symbolic links.
 fn open_path(work: BorrowedFd<'_>, path: &[u8]) -> io::Result<OwnedFd> {
     let mut parts = path
         .split(|byte| *byte == b'/')
@@ -395,12 +397,12 @@ fn open_parent(work: BorrowedFd<'_>, name: &RelPath) -> io::Result<(OwnedFd, CSt
     }
     let name = name.as_bytes();
     let mut parts = name.split(|byte| *byte == b'/');
-    let last = CString::new(parts.next_back().unwrap_or_default())?;
+    let file_name = CString::new(parts.next_back().unwrap_or_default())?;
     let dir = parts.try_fold(open_directory(work, c".")?, |dir, part| {
         make_directory(dir.as_fd(), part)?;
         open_directory(dir.as_fd(), part)
     })?;
-    Ok((dir, last))
+    Ok((dir, file_name))
 }
 
 fn make_directory(dir: BorrowedFd<'_>, name: &[u8]) -> io::Result<()> {

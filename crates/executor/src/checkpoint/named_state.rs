@@ -1,4 +1,5 @@
-//! Detects whether an attempt has changed the files named by `--checkpoint`.
+//! Detects whether an attempt has changed its checkpoint files, which are the files that the user
+//! named with `--checkpoint`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -17,12 +18,12 @@ use muster_proto::task::{OutputFile, ReturnWhen};
 use crate::glob::{PathPattern, SEARCH_STEPS_MAX, is_pattern};
 use crate::message::RunSpec;
 
-/// The named files before a run, each with its length and the hash of its contents.
+/// The length and content hash of each checkpoint file before a run.
 #[derive(Debug)]
 pub(crate) struct NamedState(BTreeMap<PathBuf, (u64, Option<blake3::Hash>)>);
 
 impl NamedState {
-    /// Reads the named files of `run` in its working directory.
+    /// Hashes the checkpoint files of `run` in the working directory `dir`.
     pub fn read(dir: BorrowedFd<'_>, run: &RunSpec) -> NamedState {
         let files = list_files(dir, run).into_iter();
         NamedState(
@@ -35,9 +36,9 @@ impl NamedState {
         )
     }
 
-    /// Returns whether the named files have changed. `dir` must be the descriptor that was passed
-    /// to `read`. Unless `may_be_empty` is set, deleting all of the files is not a change, because
-    /// a program also deletes them when it finishes.
+    /// Returns whether the checkpoint files have changed. `dir` must be the descriptor that was
+    /// passed to `read`. Unless `may_be_empty` is set, deleting all of the files does not count as
+    /// a change, because a program also deletes them when it finishes.
     pub fn has_changed(&self, dir: BorrowedFd<'_>, run: &RunSpec, may_be_empty: bool) -> bool {
         let files = list_files(dir, run);
         if files.is_empty() && !may_be_empty {
@@ -52,14 +53,14 @@ impl NamedState {
     }
 }
 
-/// Returns the outputs that hold a task's checkpoint state. Wire version 8 declares them as
-/// `ReturnWhen::Failure`.
+/// Returns the outputs that hold a task's checkpoint state. Falls back to the `ReturnWhen::Failure`
+/// outputs, because version 8 of the wire protocol declares checkpoint files that way.
 pub(crate) fn named_outputs(run: &RunSpec) -> impl Iterator<Item = &OutputFile> {
-    let is_named = run
+    let has_checkpoint_outputs = run
         .outputs
         .iter()
         .any(|output| output.when == ReturnWhen::Checkpoint);
-    let when = if is_named {
+    let when = if has_checkpoint_outputs {
         ReturnWhen::Checkpoint
     } else {
         ReturnWhen::Failure
@@ -67,11 +68,11 @@ pub(crate) fn named_outputs(run: &RunSpec) -> impl Iterator<Item = &OutputFile> 
     run.outputs.iter().filter(move |output| output.when == when)
 }
 
-/// Lists the regular files at or below the named paths, with their lengths. What cannot be listed
-/// is left out.
+/// Lists the regular files at or below the checkpoint paths, with their lengths. Unreadable entries
+/// are skipped.
 fn list_files(dir: BorrowedFd<'_>, run: &RunSpec) -> BTreeMap<PathBuf, u64> {
-    let top = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
-    let path_of = |text: &str| top.join(OsStr::from_bytes(&os_text::decode(text)));
+    let work_dir = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
+    let path_of = |text: &str| work_dir.join(OsStr::from_bytes(&os_text::decode(text)));
     let (mut pending, mut steps_left) = (Vec::new(), SEARCH_STEPS_MAX);
     for name in named_outputs(run).map(|output| output.name.as_str()) {
         pending.push(path_of(name));
@@ -82,22 +83,23 @@ fn list_files(dir: BorrowedFd<'_>, run: &RunSpec) -> BTreeMap<PathBuf, u64> {
                 pending.push(base.join(OsStr::from_bytes(&path)));
                 ControlFlow::Continue(())
             };
-            pattern.search_directory(&top, &mut steps_left, add).ok();
+            pattern.search_directory(&work_dir, &mut steps_left, add).ok();
         }
     }
-    let (mut files, named) = (BTreeMap::new(), pending.len());
-    let mut at = 0;
-    while let Some(path) = pending.get(at).filter(|_| (at as u64) < SANDBOX_FILES_MAX) {
+    let (mut files, named_path_count) = (BTreeMap::new(), pending.len());
+    let mut index = 0;
+    while let Some(path) = pending.get(index).filter(|_| (index as u64) < SANDBOX_FILES_MAX) {
         match fs::metadata(path) {
-            Ok(found) if found.is_file() => drop(files.insert(path.clone(), found.len())),
-            // A symbolic link below a named directory may form a cycle.
-            Ok(found) if found.is_dir() && (at < named || !path.is_symlink()) => {
+            Ok(metadata) if metadata.is_file() => drop(files.insert(path.clone(), metadata.len())),
+            // Follow only the symbolic links that the user named, because links below them may form
+            // a cycle.
+            Ok(metadata) if metadata.is_dir() && (index < named_path_count || !path.is_symlink()) => {
                 let entries = fs::read_dir(path).into_iter().flatten().flatten();
                 pending.extend(entries.map(|entry| entry.path()));
             }
             Ok(_) | Err(_) => {}
         }
-        at += 1;
+        index += 1;
     }
     files
 }

@@ -1,5 +1,5 @@
-//! Restores a snapshot into a sandbox whose inputs are already in place. Restored files are treated
-//! as if the attempt had written them.
+//! Restores a checkpoint snapshot into a sandbox whose inputs are already staged. Restored files
+//! are treated as if the new attempt had written them.
 
 use std::ffi::CString;
 use std::io::{self, Read};
@@ -18,7 +18,8 @@ use crate::remove_tree;
 use crate::sandbox::{Sandbox, open_directory};
 
 impl Sandbox {
-    /// Removes the inputs that the task had deleted, and places its saved files over all others.
+    /// Removes the inputs that the task had deleted, and restores the saved files, overwriting any
+    /// inputs with the same names.
     pub(crate) fn restore(
         &mut self,
         store: &ContentStore,
@@ -41,15 +42,16 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Replaces the named files of an interrupted save with their versions from the last snapshot.
+    /// Rolls the `--checkpoint` files back to the last snapshot, for a task that was interrupted
+    /// while saving them.
     pub(crate) fn restore_named(&mut self, store: &ContentStore, run: &RunSpec) {
-        let named: Vec<PathPattern> = named_outputs(run)
+        let patterns: Vec<PathPattern> = named_outputs(run)
             .map(|output| PathPattern::new(output.name.as_str()))
             .collect();
-        let is_named = |name: &RelPath| named.iter().any(|pattern| pattern.covers(name.as_str()));
+        let is_checkpoint_file = |name: &RelPath| patterns.iter().any(|pattern| pattern.covers(name.as_str()));
         if let Some(spec) = &run.checkpoint {
-            // If restoring fails, the user gets the files as they are.
-            self.restore_files(store, run, &spec.previous, &is_named)
+            // Ignore errors, so that the user still gets the files in their current state.
+            self.restore_files(store, run, &spec.previous, &is_checkpoint_file)
                 .ok();
         }
     }
@@ -80,13 +82,13 @@ impl Sandbox {
     fn delete(&mut self, names: &[RelPath]) -> io::Result<()> {
         for name in names {
             match self.remove_entry(name) {
-                // The entry's parent directory was deleted too.
+                // There is nothing to remove if the entry's parent directory was deleted too.
                 Err(error)
                     if matches!(
                         error.raw_os_error(),
                         Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)
                     ) => {}
-                removed => removed?,
+                result => result?,
             }
             self.staged.mark_restored(&name.as_bytes());
         }
@@ -95,7 +97,7 @@ impl Sandbox {
 
     fn restore_file(&mut self, store: &ContentStore, input: &InputFile) -> io::Result<()> {
         self.create_parents(&input.name)?;
-        // This also fails if a parent directory is a symbolic link.
+        // Besides removing the old file, this checks that no parent directory is a symbolic link.
         self.remove_entry(&input.name)?;
         let path = path_of(&input.name);
         // Copy the file, because the task continues writing to it.
@@ -119,19 +121,20 @@ impl Sandbox {
         }
         let name = name.as_bytes();
         let mut parts = name.split(|byte| *byte == b'/');
-        let last = CString::new(parts.next_back().unwrap_or_default())?;
+        let file_name = CString::new(parts.next_back().unwrap_or_default())?;
         let mut dir: OwnedFd = self.work.try_clone()?;
         for part in parts {
             dir = open_directory(dir.as_fd(), part)?;
         }
-        // The task has changed the directory, so it has made it writable.
+        // Make a read-only directory writable, as the previous attempt must have done to change
+        // this entry.
         let mode = Mode::from_raw_mode(rustix::fs::fstat(&dir)?.st_mode);
         if !mode.contains(Mode::WUSR) {
             rustix::fs::fchmod(&dir, mode | Mode::WUSR)?;
         }
-        match remove_tree::remove_at(dir.as_fd(), &last) {
+        match remove_tree::remove_at(dir.as_fd(), &file_name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
+            result => result,
         }
     }
 }

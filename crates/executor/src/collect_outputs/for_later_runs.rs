@@ -1,5 +1,6 @@
-//! Collects files that only later attempts or tasks receive: the remaining files of a snapshot, and
-//! the unchanged inputs in output directories.
+//! Collects files that the user does not receive but later runs need: the additional files in a
+//! checkpoint snapshot (for the next attempt), and the unchanged inputs in output directories (for
+//! dependent tasks).
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -17,14 +18,15 @@ use crate::glob::PathPattern;
 use crate::message::{ExitReason, RunSpec};
 
 impl Collector<'_> {
-    /// Collects the rest of a snapshot: the success-only outputs and the `undeclared` files.
+    /// Collects the snapshot files that are not in the result: the success-only outputs and the
+    /// `undeclared` files.
     pub(super) fn collect_rest(
         &mut self,
         run: &RunSpec,
         undeclared: &[RelPath],
     ) -> Result<Vec<ReturnedFile>, ExitReason> {
-        let (returned, dropped) = (self.outputs.len(), self.dropped.len());
-        let optional = |name: &RelPath| OutputFile {
+        let (output_count, dropped_count) = (self.outputs.len(), self.dropped.len());
+        let optional_output = |name: &RelPath| OutputFile {
             name: name.clone(),
             when: ReturnWhen::Always,
             need: OutputNeed::Optional,
@@ -35,22 +37,23 @@ impl Collector<'_> {
             .iter()
             .filter(|output| output.when == ReturnWhen::Success)
         {
-            self.collect_declared(&optional(&output.name))?;
+            self.collect_declared(&optional_output(&output.name))?;
         }
-        // The snapshot's layout records the symbolic links.
+        // Skip the symbolic links, because the snapshot's layout already records them.
         self.links.clear();
         for name in undeclared {
             if let Ok(dir) = self.open_subdirectory(split_name(name.as_str()).0) {
-                self.collect_entry(dir.as_fd(), name, &optional(name))?.ok();
+                self.collect_entry(dir.as_fd(), name, &optional_output(name))?.ok();
             }
         }
         self.finish_pack()?;
         // Files dropped only from the snapshot are not reported in the result.
-        self.dropped.truncate(dropped);
-        Ok(self.outputs.split_off(returned))
+        self.dropped.truncate(dropped_count);
+        Ok(self.outputs.split_off(output_count))
     }
 
-    /// Notes an unchanged input in the directory `parent`, if `output` names that whole directory.
+    /// Records an unchanged input in the directory `parent`, if `output` covers that whole
+    /// directory.
     pub(super) fn note_unchanged(&mut self, name: RelPath, parent: &str, output: &OutputFile) {
         if parent == output.name.as_str()
             || !parent.is_empty()
@@ -75,56 +78,58 @@ impl Collector<'_> {
             inputs.map(|input| (&input.name, input.file)).collect();
         for (name, location) in std::mem::take(&mut self.unchanged) {
             if self.taken.insert(name.clone()) {
-                let added = self.add_unchanged(&name, inputs.get(&name).copied(), location);
-                added.map_err(|error| store_failure(name.as_str(), &error))?;
+                let result = self.add_unchanged(&name, inputs.get(&name).copied(), location);
+                result.map_err(|error| store_failure(name.as_str(), &error))?;
             }
         }
-        let before = self.outputs.len();
+        let pack_index = self.outputs.len();
         self.finish_pack()?;
-        if let Some(pack) = self.outputs.get_mut(before) {
+        if let Some(pack) = self.outputs.get_mut(pack_index) {
             pack.is_unchanged = true;
         }
         Ok(())
     }
 
-    /// Adds one unchanged input. `input` is its content, unless it came in an archive.
+    /// Adds one unchanged input. `input` refers to its stored content, and is `None` if the input
+    /// was unpacked from an archive.
     fn add_unchanged(
         &mut self,
         name: &RelPath,
         input: Option<FileRef>,
         location: OutputLocation,
     ) -> io::Result<()> {
-        let (parent, last) = split_name(name.as_str());
-        let last = os_text::decode(last);
+        let (parent, file_name) = split_name(name.as_str());
+        let file_name = os_text::decode(file_name);
         let dir = self
             .open_subdirectory(parent)
             .map_err(|_| io::ErrorKind::NotFound)?;
-        let found = rustix::fs::statat(&dir, &*last, AtFlags::SYMLINK_NOFOLLOW)?;
-        let attributes = self.attributes_of(&found);
-        if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
+        let stat = rustix::fs::statat(&dir, &*file_name, AtFlags::SYMLINK_NOFOLLOW)?;
+        let attributes = self.attributes_of(&stat);
+        if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
             return self.pack.add_directory(&name.as_bytes(), attributes);
         }
-        if FileType::from_raw_mode(found.st_mode) == FileType::Symlink {
-            let target = rustix::fs::readlinkat(&dir, &*last, Vec::new())?;
+        if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink {
+            let target = rustix::fs::readlinkat(&dir, &*file_name, Vec::new())?;
             return self
                 .pack
                 .add_link(&name.as_bytes(), target.as_bytes(), attributes);
         }
-        let (bytes, count) = (found.st_size as u64, self.outputs.len());
-        let is_site = location == OutputLocation::Site;
+        let (bytes, count) = (stat.st_size as u64, self.outputs.len());
+        let stays_at_site = location == OutputLocation::Site;
         let is_separate = count < SEPARATE_FILES_MAX
-            || (is_site || bytes > PACKED_BYTES_MAX)
+            || (stays_at_site || bytes > PACKED_BYTES_MAX)
                 && self.listed_count() < FILES_PER_TASK_MAX / 2;
         if let Some(file) = input.filter(|_| is_separate) {
-            // At a site, the input is stored and fetched like a file that the task has written.
+            // If the output stays at the site, do not flag the input as unchanged, so that it is
+            // stored and fetched like a file that the task has written.
             self.outputs.push(ReturnedFile {
-                is_unchanged: !is_site,
+                is_unchanged: !stays_at_site,
                 ..ReturnedFile::new(name.clone(), file, location).with_attributes(attributes)
             });
             return Ok(());
         }
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let file = File::from(rustix::fs::openat(&dir, &*last, flags, Mode::empty())?);
+        let file = File::from(rustix::fs::openat(&dir, &*file_name, flags, Mode::empty())?);
         self.pack
             .add_file(&name.as_bytes(), attributes, bytes, file)
     }

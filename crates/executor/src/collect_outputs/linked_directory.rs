@@ -17,7 +17,7 @@ use crate::open_within::open_within;
 impl Collector<'_> {
     /// Returns whether a symbolic link points to a directory that contains no input or output.
     pub(super) fn leads_to_unreturned_directory(&self, link: &FoundLink) -> bool {
-        let is_directory = |(_, found): (OwnedFd, Stat)| kind_of(&found) == FileType::Directory;
+        let is_directory = |(_, stat): (OwnedFd, Stat)| kind_of(&stat) == FileType::Directory;
         if link.is_named || !self.open_followed(&link.name).is_some_and(is_directory) {
             return false;
         }
@@ -25,52 +25,52 @@ impl Collector<'_> {
         let target = rustix::fs::readlinkat(self.sources.work, &*name, Vec::new());
         let Some(target) = target
             .ok()
-            .and_then(|to| resolve_name(&name, to.as_bytes()))
+            .and_then(|path| resolve_name(&name, path.as_bytes()))
         else {
             return false;
         };
-        let below = format!("{target}/");
-        let mut returned = self.taken.iter().chain([&link.name]);
+        let prefix = format!("{target}/");
+        let mut returned_names = self.taken.iter().chain([&link.name]);
         !self.sources.staged.contains(&target.as_bytes())
-            && !returned.any(|name| *name == target || name.as_str().starts_with(&below))
+            && !returned_names.any(|name| *name == target || name.as_str().starts_with(&prefix))
     }
 
-    /// Packs what the linked directory contains, under the name of the link.
+    /// Adds the linked directory's contents to the output archive, under the link's name.
     pub(super) fn copy_linked_directory(&mut self, link: &FoundLink) -> Result<(), ExitReason> {
-        // Each entry has the inodes of the directories above it, by which a cycle is recognised.
+        // Each pending entry carries the inodes of its ancestors, to detect cycles.
         let mut pending = vec![(link.name.clone(), Vec::new())];
-        while let Some((name, mut above)) = pending.pop() {
+        while let Some((name, mut ancestor_inodes)) = pending.pop() {
             let is_full = self.listed_count() >= FILES_PER_TASK_MAX;
             if is_full || self.taken.len() + pending.len() > LISTED_MAX {
                 return Err(ExitReason::TooMuchOutput);
             }
             self.taken.insert(name.clone());
-            let failed = |error: io::Error| store_failure(name.as_str(), &error);
+            let to_exit_reason = |error: io::Error| store_failure(name.as_str(), &error);
             match self.open_followed(&name) {
-                Some((file, found)) if kind_of(&found) == FileType::RegularFile => {
-                    let (bytes, attributes) = (found.st_size as u64, self.attributes_of(&found));
+                Some((file, stat)) if kind_of(&stat) == FileType::RegularFile => {
+                    let (bytes, attributes) = (stat.st_size as u64, self.attributes_of(&stat));
                     self.bytes_left = self
                         .bytes_left
                         .checked_sub(bytes)
                         .ok_or(ExitReason::TooMuchOutput)?;
                     self.pack
                         .add_file(&name.as_bytes(), attributes, bytes, File::from(file))
-                        .map_err(failed)?;
+                        .map_err(to_exit_reason)?;
                 }
-                Some((dir, found))
-                    if kind_of(&found) == FileType::Directory && !above.contains(&found.st_ino) =>
+                Some((dir, stat))
+                    if kind_of(&stat) == FileType::Directory && !ancestor_inodes.contains(&stat.st_ino) =>
                 {
-                    above.push(found.st_ino);
+                    ancestor_inodes.push(stat.st_ino);
                     let entries = self.list_directory(dir.as_fd(), name.as_str())?;
                     if entries.is_empty() {
                         self.pack
-                            .add_directory(&name.as_bytes(), self.attributes_of(&found))
-                            .map_err(failed)?;
+                            .add_directory(&name.as_bytes(), self.attributes_of(&stat))
+                            .map_err(to_exit_reason)?;
                     }
                     for entry in entries.iter().rev() {
                         let entry = RelPath::new(&format!("{name}/{entry}"));
                         pending
-                            .push((entry.map_err(|_| ExitReason::TooMuchOutput)?, above.clone()));
+                            .push((entry.map_err(|_| ExitReason::TooMuchOutput)?, ancestor_inodes.clone()));
                     }
                 }
                 Some(_) | None => self.dropped.push(DroppedFile::special(name)),
@@ -79,9 +79,10 @@ impl Collector<'_> {
         Ok(())
     }
 
-    /// Reports some of the symbolic links that patterns did not follow, to warn the user.
+    /// Warns the user about symbolic links that output patterns did not follow, by listing a few of
+    /// them as dropped files.
     pub(super) fn name_unsearched_links(&mut self) {
-        let is_file = |(_, found): (OwnedFd, Stat)| kind_of(&found) != FileType::Directory;
+        let is_file = |(_, stat): (OwnedFd, Stat)| kind_of(&stat) != FileType::Directory;
         let mut links = std::mem::take(&mut self.unsearched_links);
         links.sort();
         links.dedup();
@@ -91,20 +92,20 @@ impl Collector<'_> {
                 && !self.open_followed(name).is_some_and(is_file)
         });
         links.truncate(UNNAMED_MAX.min(FILES_PER_TASK_MAX.saturating_sub(self.listed_count())));
-        let named = links.into_iter();
-        self.dropped.extend(named.map(DroppedFile::special));
+        let reported_links = links.into_iter();
+        self.dropped.extend(reported_links.map(DroppedFile::special));
     }
 
-    /// Opens an entry through links that stay in the sandbox.
+    /// Opens an entry, following symbolic links as long as they stay inside the sandbox.
     fn open_followed(&self, name: &RelPath) -> Option<(OwnedFd, Stat)> {
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let within = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
-        let file = open_within(self.sources.work, &*name.as_bytes(), flags, within).ok()?;
-        let found = rustix::fs::fstat(&file).ok()?;
-        Some((file, found))
+        let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
+        let file = open_within(self.sources.work, &*name.as_bytes(), flags, resolve_flags).ok()?;
+        let stat = rustix::fs::fstat(&file).ok()?;
+        Some((file, stat))
     }
 }
 
-fn kind_of(found: &Stat) -> FileType {
-    FileType::from_raw_mode(found.st_mode)
+fn kind_of(stat: &Stat) -> FileType {
+    FileType::from_raw_mode(stat.st_mode)
 }

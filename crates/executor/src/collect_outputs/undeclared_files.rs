@@ -1,4 +1,5 @@
-//! Finds files that a task has written and that will be discarded, so that the user can be warned.
+//! Finds files that a task has written but not declared as outputs, so that the user can be warned
+//! that they are discarded.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -18,11 +19,12 @@ impl Collector<'_> {
     /// Finds some of the undeclared files that the task has written. Hidden files and Python's
     /// cache files are ignored.
     pub(super) fn find_unnamed(&self, run: &RunSpec) -> io::Result<Vec<DroppedFile>> {
-        let mut found = Vec::new();
+        let mut files = Vec::new();
         let mut pending = vec![String::new()];
-        let mut seen = 0;
-        // Search further, so that a large input directory cannot hide a result in an excluded path.
-        let seen_max = if run.excluded_paths.is_empty() {
+        let mut scanned_count = 0;
+        // Scan more entries if paths are excluded. Otherwise a large input directory could use up
+        // the limit before a new file in an excluded path is found.
+        let scanned_max = if run.excluded_paths.is_empty() {
             UNNAMED_SEEN_MAX
         } else {
             LISTED_MAX
@@ -33,20 +35,20 @@ impl Collector<'_> {
             };
             let mut buffer = [MaybeUninit::uninit(); 4 << 10];
             remove_tree::read_entries(dir.as_fd(), &mut buffer, |entry, kind| {
-                seen += 1;
-                let last = os_text::encode_except(entry.to_bytes(), char::is_control);
-                if last.starts_with('.') || last == "__pycache__" {
+                scanned_count += 1;
+                let file_name = os_text::encode_except(entry.to_bytes(), char::is_control);
+                if file_name.starts_with('.') || file_name == "__pycache__" {
                     return true;
                 }
-                let full = match parent.as_str() {
-                    "" => last.into_owned(),
-                    _ => format!("{parent}/{last}"),
+                let path = match parent.as_str() {
+                    "" => file_name.into_owned(),
+                    _ => format!("{parent}/{file_name}"),
                 };
-                let Ok(name) = RelPath::new(&full) else {
+                let Ok(name) = RelPath::new(&path) else {
                     return true;
                 };
                 if kind == FileType::Directory {
-                    pending.push(full);
+                    pending.push(path);
                 } else if kind == FileType::RegularFile
                     && !run
                         .outputs
@@ -57,20 +59,20 @@ impl Collector<'_> {
                 {
                     let bytes = stat.st_size as u64;
                     let reason = DropReason::Unnamed;
-                    found.push(DroppedFile {
+                    files.push(DroppedFile {
                         name,
                         bytes,
                         reason,
                     });
                 }
-                found.len() < UNNAMED_MAX && seen < seen_max
+                files.len() < UNNAMED_MAX && scanned_count < scanned_max
             })?;
-            if found.len() >= UNNAMED_MAX || seen >= seen_max {
+            if files.len() >= UNNAMED_MAX || scanned_count >= scanned_max {
                 break;
             }
         }
-        found.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(found)
+        files.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(files)
     }
 }
 

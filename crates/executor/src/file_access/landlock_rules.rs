@@ -15,22 +15,22 @@ use rustix::fs::{FileType, Mode, OFlags};
 
 use super::{Access, Restriction};
 
-/// The Landlock ABI whose rights are restricted, as far as the kernel supports them. Later ABIs add
-/// rights for devices and sockets.
+/// The Landlock ABI version that defines which rights are restricted, if the kernel supports them.
+/// Later versions add rights for devices and sockets.
 const RIGHTS: ABI = ABI::V3;
 
 pub(super) fn is_available() -> bool {
-    let required = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
-    required
+    let strict_ruleset = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
+    strict_ruleset
         .handle_access(AccessFs::from_all(ABI::V1))
         .and_then(Ruleset::create)
         .is_ok()
 }
 
 pub(super) fn restrict(restriction: &Restriction) -> io::Result<()> {
-    let own_processes =
+    let writable_proc_dir =
         (restriction.protection == Protection::Confined).then(writable_part_of_proc);
-    let restricted = || -> Result<RulesetStatus, RulesetError> {
+    let apply_rules = || -> Result<RulesetStatus, RulesetError> {
         let mut rules = Ruleset::default()
             .handle_access(AccessFs::from_all(RIGHTS))?
             .scope(Scope::Signal)?
@@ -41,24 +41,26 @@ pub(super) fn restrict(restriction: &Restriction) -> io::Result<()> {
         for (path, access) in &restriction.own {
             allow(&mut rules, path, rights_of(*access))?;
         }
-        if let Some(path) = &own_processes {
+        if let Some(path) = &writable_proc_dir {
             let rights = AccessFs::WriteFile | AccessFs::Truncate;
             allow_except(&mut rules, path, rights, &restriction.hidden)?;
         }
         Ok(rules.restrict_self()?.ruleset)
     };
-    match restricted() {
+    match apply_rules() {
         Ok(RulesetStatus::FullyEnforced | RulesetStatus::PartiallyEnforced) => Ok(()),
         Ok(RulesetStatus::NotEnforced) | Err(_) => Err(io::Error::from_raw_os_error(libc::EPERM)),
     }
 }
 
-/// Returns the part of `/proc` whose files a confined task may write. Threads name themselves by
-/// `/proc/PID/task/TID/comm`, and CUDA does not start if that fails.
+/// Returns the part of `/proc` that a confined task may write to. Write access is needed because
+/// threads set their names through `/proc/PID/task/TID/comm`, and CUDA does not start if that
+/// fails.
 ///
 /// A rule cannot name the directories of future processes, so it covers all of `/proc`. Landlock
-/// still denies the memory and the open files of processes outside the task. Root could also change
-/// the kernel's settings there: these become read-only, or else only the first process may write.
+/// still denies access to the memory and open files of processes outside the task. A task that runs
+/// as root could also change kernel settings in `/proc`, so this function remounts them read-only.
+/// If that fails, it returns only the current process's own directory.
 fn writable_part_of_proc() -> PathBuf {
     let is_writable = |path: &str| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
     let is_privileged = rustix::process::geteuid().is_root() || is_writable("/proc/sysrq-trigger");
@@ -112,7 +114,7 @@ fn allow(
     ) else {
         return Ok(());
     };
-    let rights = match rustix::fs::fstat(&file).map(|found| FileType::from_raw_mode(found.st_mode))
+    let rights = match rustix::fs::fstat(&file).map(|stat| FileType::from_raw_mode(stat.st_mode))
     {
         Ok(FileType::Directory) => rights,
         Ok(FileType::Symlink) | Err(_) => return Ok(()),

@@ -18,7 +18,8 @@ use crate::sys::{self, Reaped, WaitMode};
 
 /// Returns whether directories can be hidden, by trying it in a forked child.
 pub(super) fn is_available() -> bool {
-    // SAFETY: the C library keeps its allocator usable in the copy, which takes no other lock and exits.
+    // SAFETY: the C library keeps its allocator usable in the forked child, which takes no other
+    // lock before it exits.
     match unsafe { libc::fork() } {
         0 => sys::exit_immediately(hide(&[PathBuf::from("/etc")], &[]).is_err().into()),
         -1 => false,
@@ -28,16 +29,16 @@ pub(super) fn is_available() -> bool {
     }
 }
 
-/// Hides the `hidden` paths from this process, except for the paths in `own`.
-pub(super) fn hide(hidden: &[PathBuf], own: &[(PathBuf, Access)]) -> io::Result<()> {
+/// Hides the `hidden` paths from this process, except for the paths in `exceptions`.
+pub(super) fn hide(hidden: &[PathBuf], exceptions: &[(PathBuf, Access)]) -> io::Result<()> {
     enter_namespace()?;
-    let mut kept: Vec<(&Path, Access, OwnedFd)> = Vec::new();
-    for (path, access) in own.iter().filter(|(path, _)| {
+    let mut exposed_paths: Vec<(&Path, Access, OwnedFd)> = Vec::new();
+    for (path, access) in exceptions.iter().filter(|(path, _)| {
         hidden
             .iter()
             .any(|hidden_path| path.starts_with(hidden_path))
     }) {
-        kept.push((
+        exposed_paths.push((
             path,
             *access,
             rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?,
@@ -52,7 +53,7 @@ pub(super) fn hide(hidden: &[PathBuf], own: &[(PathBuf, Access)]) -> io::Result<
     for file in files {
         mount_bind("/dev/null", file)?;
     }
-    for (path, access, source) in kept {
+    for (path, access, source) in exposed_paths {
         show(path, access, &source)?;
     }
     for directory in directories {
@@ -95,7 +96,7 @@ fn show(path: &Path, access: Access, source: &OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the entries of `/proc` that belong to no process read-only for this process.
+/// Makes all `/proc` entries except the per-process directories read-only for this process.
 pub(super) fn protect_kernel_settings() -> io::Result<()> {
     enter_namespace()?;
     for entry in fs::read_dir("/proc")? {
@@ -103,10 +104,10 @@ pub(super) fn protect_kernel_settings() -> io::Result<()> {
         if entry.file_name().as_encoded_bytes()[0].is_ascii_digit() {
             continue;
         }
-        let found = entry.metadata()?;
-        if found.is_dir() || found.is_file() && !found.permissions().readonly() {
+        let metadata = entry.metadata()?;
+        if metadata.is_dir() || metadata.is_file() && !metadata.permissions().readonly() {
             let path = entry.path();
-            // Not recursive, so that no writable mount stays below it.
+            // Bind non-recursively, so that no writable mount remains visible below the path.
             mount_bind(&path, &path)?;
             remount_read_only(&path)?;
         }
@@ -115,16 +116,16 @@ pub(super) fn protect_kernel_settings() -> io::Result<()> {
 }
 
 fn remount_read_only(path: &Path) -> io::Result<()> {
-    // A user namespace may not drop these flags.
-    let had = rustix::fs::statvfs(path)?.f_flag;
-    let locked = [
+    // Preserve these flags, because a remount in a user namespace is not allowed to clear them.
+    let current_flags = rustix::fs::statvfs(path)?.f_flag;
+    let locked_flags = [
         (StatVfsMountFlags::NOSUID, MountFlags::NOSUID),
         (StatVfsMountFlags::NODEV, MountFlags::NODEV),
         (StatVfsMountFlags::NOEXEC, MountFlags::NOEXEC),
     ];
-    let flags: MountFlags = locked
+    let flags: MountFlags = locked_flags
         .into_iter()
-        .filter(|(flag, _)| had.contains(*flag))
+        .filter(|(flag, _)| current_flags.contains(*flag))
         .map(|(_, flag)| flag)
         .collect();
     Ok(mount_remount(

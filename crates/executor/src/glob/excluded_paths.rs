@@ -35,13 +35,13 @@ impl ExcludedPaths {
         ExcludedPaths(patterns.iter().map(parse).collect())
     }
 
-    /// Returns whether a path or a directory above it is excluded.
+    /// Returns whether `path` or one of its ancestors is excluded.
     pub fn covers(&self, path: &str) -> bool {
         self.0.iter().any(|exclusion| exclusion.covers(path))
     }
 
-    /// Returns whether `name` is left out of an input directory. A directory that the user has named
-    /// is sent even if a pattern matches the directory itself.
+    /// Returns whether the entry `name` in the input directory `directory` is excluded. Patterns
+    /// that match `directory` itself are ignored, because the user named it explicitly.
     pub fn leaves_out(&self, directory: &str, name: &str) -> bool {
         self.0.iter().any(|exclusion| {
             if exclusion.is_anchored {

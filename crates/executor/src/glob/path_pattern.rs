@@ -23,10 +23,10 @@ use crate::remove_tree::{BUFFER_BYTES, read_entries};
 pub const SEARCH_STEPS_MAX: u64 = 20_000_000;
 
 /// A path with wildcards in any component. `**` matches zero or more directories that are not
-/// hidden. A component also matches its own text.
+/// hidden. A component also matches literally, so `run[1]` matches a file with that name.
 ///
-/// It is matched as a nondeterministic automaton whose states are indexes of components. So each
-/// directory is read once, however many `**` there are.
+/// Matching uses a nondeterministic automaton whose states are component indexes, so each directory
+/// is read only once, however often the pattern contains `**`.
 #[derive(Clone, Debug)]
 pub struct PathPattern {
     parts: Vec<String>,
@@ -44,11 +44,12 @@ pub enum SearchError {
 }
 
 impl PathPattern {
-    /// Parses a relative path, written as [`os_text`] says.
+    /// Parses a relative path in the [`os_text`] encoding.
     pub fn new(text: &str) -> PathPattern {
         let mut parts: Vec<String> = components(text).map(escape_controls).collect();
         parts.dedup_by(|next, part| next == ANY_DEPTH && part == ANY_DEPTH);
-        // A directory that matches is returned whole.
+        // Replace a trailing `**` with `*`, which is equivalent because a matching directory
+        // includes all its contents.
         if let Some(last) = parts.last_mut().filter(|last| *last == ANY_DEPTH) {
             "*".clone_into(last);
         }
@@ -71,11 +72,11 @@ impl PathPattern {
         })
     }
 
-    /// Searches the user's directory `dir`, and passes `visit` the path of each match, relative to
-    /// [`PathPattern::base`]. No link below the base is followed.
+    /// Searches `dir`, and calls `visit` with the path of each match, relative to
+    /// [`PathPattern::base`]. Symbolic links below the base are not followed.
     ///
     /// # Errors
-    /// Fails if the search is incomplete.
+    /// Fails if the step budget runs out, a path is too long, or a directory cannot be listed.
     pub fn search_directory(
         &self,
         dir: &Path,
@@ -91,18 +92,19 @@ impl PathPattern {
         }
     }
 
-    /// Returns whether a complete search of the user's directory `dir` finds no match.
+    /// Returns whether searching `dir` completes without finding a match.
     pub fn matches_nothing_in(&self, dir: &Path, steps_left: &mut u64) -> bool {
         let mut is_found = false;
-        let searched = self.search_directory(dir, steps_left, |_| {
+        let result = self.search_directory(dir, steps_left, |_| {
             is_found = true;
             ControlFlow::Break(())
         });
-        searched.is_ok() && !is_found
+        result.is_ok() && !is_found
     }
 
-    /// Searches the opened base directory. Enters neither links, mount points, nor matches.
-    /// `visit_link` gets each link that a shell would enter.
+    /// Searches the open directory `base`, without descending into symbolic links, mount points or
+    /// matching directories. Calls `visit_link` for each symbolic link that a shell would have
+    /// followed.
     pub(crate) fn search(
         &self,
         base: BorrowedFd<'_>,
@@ -110,7 +112,7 @@ impl PathPattern {
         mut visit: impl FnMut(Vec<u8>) -> ControlFlow<()>,
         mut visit_link: impl FnMut(Vec<u8>),
     ) -> Result<(), SearchError> {
-        let within = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+        let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         let mut buffer = [MaybeUninit::uninit(); BUFFER_BYTES];
         let mut pending = vec![(Vec::new(), 0, self.states_from([self.base_length]))];
         let mut is_stopped = false;
@@ -119,14 +121,14 @@ impl PathPattern {
                 return Err(SearchError::TooLarge);
             }
             let path: &[u8] = prefix.strip_suffix(b"/").unwrap_or(b".");
-            let dir = match open_within(base, path, DIRECTORY, within) {
+            let dir = match open_within(base, path, DIRECTORY, resolve_flags) {
                 Ok(dir) => dir,
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV | Errno::ACCESS) => {
                     continue;
                 }
                 Err(error) => return Err(SearchError::Io(error.into())),
             };
-            let listed = read_entries(dir.as_fd(), &mut buffer, |entry, kind| {
+            let result = read_entries(dir.as_fd(), &mut buffer, |entry, kind| {
                 let mut steps = states.len();
                 let next = self.advance(&states, entry.to_bytes());
                 if next.contains(&self.parts.len()) {
@@ -142,7 +144,7 @@ impl PathPattern {
                 *steps_left = steps_left.saturating_sub(steps as u64);
                 !is_stopped && *steps_left > 0
             });
-            listed.map_err(SearchError::Io)?;
+            result.map_err(SearchError::Io)?;
             if *steps_left == 0 {
                 return Err(SearchError::TooLarge);
             }
@@ -152,9 +154,9 @@ impl PathPattern {
 
     /// Returns whether a component other than `**` matches `name` in one of `states`.
     fn is_named(&self, states: &[usize], name: &[u8]) -> bool {
-        let is_plain = |state: &usize| self.parts.get(*state).is_some_and(|part| part != ANY_DEPTH);
-        let plain: Vec<usize> = states.iter().copied().filter(is_plain).collect();
-        !self.advance(&plain, name).is_empty()
+        let is_single_level = |state: &usize| self.parts.get(*state).is_some_and(|part| part != ANY_DEPTH);
+        let single_level_states: Vec<usize> = states.iter().copied().filter(is_single_level).collect();
+        !self.advance(&single_level_states, name).is_empty()
     }
 
     /// Returns the states that follow `states` after the component `name`.
@@ -191,7 +193,7 @@ fn components(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').filter(|part| !matches!(*part, "" | "."))
 }
 
-/// Escapes control characters, as they are in the names that are matched.
+/// Escapes control characters in a pattern component, in the same way as in file names.
 fn escape_controls(part: &str) -> String {
     let mut escaped = String::new();
     for character in part.chars() {
@@ -213,7 +215,7 @@ mod tests {
 
     #[test]
     fn wildcards_match_in_every_component() {
-        for (pattern, yes, no) in [
+        for (pattern, matching_paths, other_paths) in [
             (
                 "out/*/stats",
                 "out/a/stats out/a/stats/x",
@@ -225,8 +227,8 @@ mod tests {
             ("run[1]/x", "run[1]/x run1/x", "run2/x"),
         ] {
             let parsed = PathPattern::new(pattern);
-            assert!(yes.split(' ').all(|name| parsed.covers(name)), "{pattern}");
-            assert!(!no.split(' ').any(|name| parsed.covers(name)), "{pattern}");
+            assert!(matching_paths.split(' ').all(|name| parsed.covers(name)), "{pattern}");
+            assert!(!other_paths.split(' ').any(|name| parsed.covers(name)), "{pattern}");
         }
     }
 
@@ -237,7 +239,7 @@ mod tests {
         std::os::unix::fs::symlink(".", dir.path().join("loop")).unwrap();
         let pattern = PathPattern::new(&("**/a/".repeat(20) + "b"));
         assert!(pattern.matches_nothing_in(dir.path(), &mut 5_000));
-        let cut = pattern.search_directory(dir.path(), &mut 100, |_| ControlFlow::Continue(()));
-        assert!(matches!(cut, Err(SearchError::TooLarge)));
+        let result = pattern.search_directory(dir.path(), &mut 100, |_| ControlFlow::Continue(()));
+        assert!(matches!(result, Err(SearchError::TooLarge)));
     }
 }

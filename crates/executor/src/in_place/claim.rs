@@ -1,16 +1,18 @@
-//! Keeps two attempts at an in-place task from producing one result (W8).
+//! Prevents two attempts of an in-place task from mixing their outputs (guarantee W8). An in-place
+//! task runs in the user's own directory, so all its attempts write to the same files.
 //!
-//! Each supervisor keeps a heartbeat file in the marker, under the name of its running task. A new
-//! attempt waits until that name is gone, the file's lock is free on this host, or the file has not
-//! been renewed for a minute. In the last case the earlier attempt may only be stalled or suspended:
+//! Each slot supervisor renews a heartbeat file in the marker, a private directory on the user's
+//! file system. To claim a task, the supervisor hard-links that file under the task's name. A new
+//! attempt waits until the claim is gone, its lock is free on this host, or it has not been renewed
+//! for a minute. In the last case, the earlier attempt may only be stalled or suspended, so:
 //!
 //! 1. The new attempt marks the old heartbeat file as taken over.
 //! 2. If the earlier attempt continues, its supervisor sees the mark, and kills the task.
-//! 3. It marks the new attempt's file as spoiled, so that the task runs once more. If no attempt
-//!    holds the claim by then, it reports the overlap to the master.
+//! 3. That supervisor marks the new attempt's file as spoiled, so that the task runs once more. If
+//!    no attempt holds the claim by then, it reports the overlap to the master.
 //!
-//! The marks are permission bits, because a file server applies them at once, and no renewal
-//! overwrites them. A repeated attempt also leaves its number, so that an earlier attempt that was
+//! The marks are permission bits, because a file server applies them at once, and a renewal cannot
+//! overwrite them. A retry also records its attempt number, so that an earlier attempt that was
 //! queued on a stalled node does not start afterwards.
 
 use std::fs::File;
@@ -38,7 +40,8 @@ pub(crate) struct Heartbeat {
     is_renamed: bool,
     file: File,
     beats: u64,
-    /// The marks that the new file had. A file system with fixed modes shows them on every file.
+    /// The mark bits that were already set when the file was created. They are ignored, because a
+    /// file system with fixed permissions shows them on every file.
     fixed_marks: Mode,
     renew_at: Time,
 }
@@ -51,7 +54,8 @@ impl Heartbeat {
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mode = Mode::RUSR | Mode::WUSR;
         let file = File::from(rustix::fs::openat(&directory.marker, &name, flags, mode)?);
-        // Fails on a file system without locks. Other attempts then wait until the file is stale.
+        // Ignore errors, because some file systems have no locks. Other attempts then wait until
+        // the file is stale.
         let _ = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive);
         let mut beat = Self {
             place: place_of(&directory.marker)?,
@@ -88,7 +92,7 @@ impl Heartbeat {
                 self.is_renamed = true;
                 Ok(())
             }
-            linked => linked,
+            link_result => link_result,
         }
     }
 
@@ -106,18 +110,17 @@ impl Heartbeat {
 
 impl Drop for Heartbeat {
     fn drop(&mut self) {
-        // The marker may be gone already, because the user's command has exited.
+        // Ignore errors, because the marker is removed when the submitting command exits.
         let _ = rustix::fs::unlinkat(&self.marker, &self.name, AtFlags::empty());
     }
 }
 
 fn place_of(directory: &OwnedFd) -> io::Result<(u64, u64)> {
-    let found = rustix::fs::fstat(directory)?;
-    Ok((found.st_dev, found.st_ino))
+    let stat = rustix::fs::fstat(directory)?;
+    Ok((stat.st_dev, stat.st_ino))
 }
 
-/// An attempt's right to write to the user's directory, held as a name of its supervisor's
-/// heartbeat file. Dropping the claim releases it.
+/// An attempt's exclusive right to write to the user's directory. Dropping the claim releases it.
 pub(crate) struct RunClaim {
     beat: Option<Heartbeat>,
     marker: OwnedFd,
@@ -135,8 +138,8 @@ pub(crate) enum ClaimEnd {
 }
 
 impl RunClaim {
-    /// Claims the directory for the task `name`; `None` while another attempt at it may still run. `beat` is kept from one run
-    /// to the next.
+    /// Claims the directory for the task `name`. Returns `None` while another attempt of the task
+    /// may still be running. `beat` caches the heartbeat file between runs.
     pub fn take(
         directory: &UserDirectory,
         name: &str,
@@ -145,25 +148,25 @@ impl RunClaim {
         other: &mut OtherAttempt,
     ) -> io::Result<Option<Self>> {
         let marker = place_of(&directory.marker)?;
-        let mut own = match beat.take_if(|beat| beat.place == marker) {
-            Some(own) => own,
+        let mut heartbeat = match beat.take_if(|beat| beat.place == marker) {
+            Some(heartbeat) => heartbeat,
             None => Heartbeat::start(directory, now)?,
         };
-        own.renew(now)?;
-        let mut linked = own.link_as(name);
-        if linked == Err(Errno::EXIST) && may_take(directory, name, own.inode, now, other)? {
+        heartbeat.renew(now)?;
+        let mut link_result = heartbeat.link_as(name);
+        if link_result == Err(Errno::EXIST) && may_take(directory, name, heartbeat.inode, now, other)? {
             rustix::fs::unlinkat(&directory.marker, name, AtFlags::empty())?;
-            linked = own.link_as(name);
+            link_result = heartbeat.link_as(name);
         }
         let marker = directory.marker.try_clone()?;
-        match linked {
+        match link_result {
             Ok(()) => Ok(Some(Self {
-                beat: Some(own),
+                beat: Some(heartbeat),
                 marker,
                 name: name.to_owned(),
             })),
             Err(Errno::EXIST) => {
-                *beat = Some(own);
+                *beat = Some(heartbeat);
                 Ok(None)
             }
             Err(errno) => Err(errno.into()),
@@ -189,7 +192,7 @@ impl RunClaim {
         if !beat.marks().contains(TAKEN_OVER) {
             let _ = rustix::fs::unlinkat(&self.marker, &self.name, AtFlags::empty());
         }
-        // This follows the release, so it sees each mark that was set while the claim still existed.
+        // Read the marks again after the release, to catch any mark that was set just before it.
         match beat.marks() {
             marks if marks.is_empty() => ClaimEnd::Exclusive((!beat.is_renamed).then_some(beat)),
             SPOILED => ClaimEnd::BothStopped,
@@ -198,7 +201,8 @@ impl RunClaim {
         }
     }
 
-    /// Marks the attempt that has the claim now, and returns whether it is certain to see the mark.
+    /// Marks the claim's current holder as spoiled. Returns whether the holder is certain to see
+    /// the mark.
     fn spoil_successor(&self) -> Result<bool, Errno> {
         let open = || {
             rustix::fs::openat(
@@ -209,7 +213,7 @@ impl RunClaim {
             )
             .map(File::from)
         };
-        // Asking for the directory's attributes makes an NFS client drop the names that it has cached.
+        // Fetch the directory's attributes, to make an NFS client drop its cached entries.
         marks_of(&self.marker);
         let file = open()?;
         if marks_of(&file).contains(TAKEN_OVER) {
@@ -223,21 +227,21 @@ impl RunClaim {
     /// Returns whether a later attempt at the task has already started. Otherwise records this attempt.
     pub fn is_superseded(&self, attempt_no: AttemptNo) -> bool {
         // Zero padding makes the strings sort in attempt order.
-        let (path, own) = (
+        let (path, this_attempt) = (
             format!("{REPEATED_DIR}/{}", self.name),
             format!("{:010}.{:010}", attempt_no.epoch.0, attempt_no.n),
         );
         if rustix::fs::readlinkat(&self.marker, &path, Vec::new())
-            .is_ok_and(|latest| latest.as_bytes() > own.as_bytes())
+            .is_ok_and(|latest| latest.as_bytes() > this_attempt.as_bytes())
         {
             return true;
         }
         if attempt_no.n > 1 {
-            // If the disk is full, the task fails by itself.
+            // Ignore errors, because on a full disk the task fails anyway.
             let _ = rustix::fs::mkdirat(&self.marker, REPEATED_DIR, Mode::RWXU);
             let _ = rustix::fs::unlinkat(&self.marker, &path, AtFlags::empty());
-            let _ = rustix::fs::symlinkat(own, &self.marker, &path);
-            // One task in a hundred deletes the old files of all tasks.
+            let _ = rustix::fs::symlinkat(this_attempt, &self.marker, &path);
+            // To keep the cleanup cheap, only one task in a hundred removes expired entries.
             if self.name.ends_with("01") {
                 let _ = self.remove_old_numbers();
             }
@@ -256,7 +260,7 @@ impl RunClaim {
             (muster_transport::clock::wall_ms() / 1_000).saturating_sub(REPEATED_AGE_MAX_S);
         for entry in rustix::fs::Dir::read_from(&dir)?.flatten() {
             if rustix::fs::statat(&dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
-                .is_ok_and(|found| (found.st_mtime as u64) < oldest_s)
+                .is_ok_and(|stat| (stat.st_mtime as u64) < oldest_s)
             {
                 let _ = rustix::fs::unlinkat(&dir, entry.file_name(), AtFlags::empty());
             }
@@ -271,26 +275,27 @@ impl Drop for RunClaim {
     }
 }
 
-/// Returns the marks of a heartbeat file as its server has them. Asking for the modification time
-/// also makes an NFS client send the last renewal.
+/// Reads a heartbeat file's marks, bypassing the attribute cache. Requesting the modification time
+/// also makes an NFS client flush the last renewal.
 fn marks_of(file: impl std::os::fd::AsFd) -> Mode {
-    let fresh = rustix::fs::statx(
+    let uncached_stat = rustix::fs::statx(
         &file,
         "",
         AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC,
         rustix::fs::StatxFlags::BASIC_STATS,
     );
-    let mode = fresh
-        .map(|found| found.stx_mode.into())
-        .or_else(|_| rustix::fs::fstat(&file).map(|found| found.st_mode));
+    let mode = uncached_stat
+        .map(|stat| stat.stx_mode.into())
+        .or_else(|_| rustix::fs::fstat(&file).map(|stat| stat.st_mode));
     Mode::from_raw_mode(mode.unwrap_or(0)) & (TAKEN_OVER | SPOILED)
 }
 
-/// Returns whether the claim on the task `name` may be taken. Marks a claim that has only gone stale.
+/// Returns whether the existing claim on the task `name` may be replaced. A stale claim is marked
+/// as taken over, because its holder may still be alive.
 fn may_take(
     directory: &UserDirectory,
     name: &str,
-    own: u64,
+    our_inode: u64,
     now: Time,
     other: &mut OtherAttempt,
 ) -> io::Result<bool> {
@@ -300,34 +305,35 @@ fn may_take(
         Err(Errno::NOENT) => return Ok(false),
         Err(errno) => return Err(errno.into()),
     };
-    if rustix::fs::fstat(&file)?.st_ino == own {
+    if rustix::fs::fstat(&file)?.st_ino == our_inode {
         return Ok(true);
     }
-    let is_free = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok();
-    let mut found = Vec::new();
-    (&mut file).take(CLAIM_BYTES_MAX).read_to_end(&mut found)?;
-    let is_here = found.starts_with(BOOT_ID.as_bytes());
-    if is_free && is_here {
+    let is_unlocked = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok();
+    let mut contents = Vec::new();
+    (&mut file).take(CLAIM_BYTES_MAX).read_to_end(&mut contents)?;
+    let is_from_this_host = contents.starts_with(BOOT_ID.as_bytes());
+    if is_unlocked && is_from_this_host {
         return Ok(true);
     }
-    let is_stale = other.is_stale(found, now);
+    let is_stale = other.is_stale(contents, now);
     if is_stale {
         rustix::fs::fchmod(&file, Mode::RUSR | Mode::WUSR | TAKEN_OVER)?;
     }
     Ok(is_stale)
 }
 
-/// The known state of another attempt at the same task.
+/// The contents of a competing attempt's heartbeat file, and when they were first seen.
 #[derive(Default)]
 pub(crate) struct OtherAttempt(Option<(Vec<u8>, Time)>);
 
 impl OtherAttempt {
-    /// Returns whether the file of the other attempt has had the same contents for long enough.
-    fn is_stale(&mut self, found: Vec<u8>, now: Time) -> bool {
+    /// Records the heartbeat file's contents. Returns whether they have been unchanged for
+    /// `STALE_AFTER`.
+    fn is_stale(&mut self, contents: Vec<u8>, now: Time) -> bool {
         match &self.0 {
-            Some((before, since)) if *before == found => now.since(*since) >= STALE_AFTER,
+            Some((before, since)) if *before == contents => now.since(*since) >= STALE_AFTER,
             Some(_) | None => {
-                self.0 = Some((found, now));
+                self.0 = Some((contents, now));
                 false
             }
         }
@@ -340,21 +346,22 @@ static BOOT_ID: LazyLock<String> = LazyLock::new(|| {
     id.map_or_else(|_| "unknown".to_owned(), |id| id.trim().to_owned())
 });
 
-/// Interval at which a run renews its file.
+/// How often a heartbeat file is renewed.
 const RENEW_INTERVAL: Span = Span::secs(10);
 /// The time without changes after which another attempt counts as ended.
 const STALE_AFTER: Span = Span::secs(60);
-/// More than a run writes to its file.
+/// The maximum number of bytes to read from a heartbeat file.
 const CLAIM_BYTES_MAX: u64 = 256;
 
 /// The mode bit of a heartbeat file whose claim another attempt has taken.
 const TAKEN_OVER: Mode = Mode::XUSR;
 
-/// The mode bit of a heartbeat file whose attempt has run beside an earlier attempt.
+/// The mode bit of a heartbeat file whose attempt has overlapped with an earlier attempt.
 const SPOILED: Mode = Mode::XGRP;
 
-/// The marker's subdirectory with the latest attempt number of each repeated task.
+/// The marker's subdirectory that records the latest attempt number of each retried task.
 const REPEATED_DIR: &str = "repeated";
 
-/// How long entries in `REPEATED_DIR` are kept. No batch job stays suspended for a month.
+/// How long entries in `REPEATED_DIR` are kept: 30 days, which is longer than a batch job stays
+/// suspended.
 const REPEATED_AGE_MAX_S: u64 = 30 * 24 * 60 * 60;

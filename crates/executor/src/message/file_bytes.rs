@@ -1,4 +1,5 @@
-//! Encodes the contents of files with one copy each. Serde would handle every byte separately.
+//! A serde adapter that encodes file contents as byte strings. By default, serde would process a
+//! `Vec<u8>` one byte at a time, which is much slower.
 
 use muster_proto::Digest;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::{ExitReason, FinishedRun, MissingOutput};
 
-/// A [`FinishedRun`] with one list for its outputs, dropped files and lower limits.
+/// The serialized layout of [`FinishedRun`], in which `outputs`, `dropped_files` and `lower_limits`
+/// are merged into one list.
 #[derive(Deserialize)]
 pub(super) struct LoggedRun {
     run_id: u64,
@@ -60,7 +61,8 @@ impl From<LoggedRun> for FinishedRun {
     }
 }
 
-/// Writes the fields of a `LoggedRun`. In postcard, nested tuples have the bytes of a struct.
+/// Serializes in the layout of `LoggedRun` without building one. This works because postcard
+/// encodes nested tuples exactly like a flat struct.
 impl Serialize for FinishedRun {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self {
@@ -86,7 +88,7 @@ impl Serialize for FinishedRun {
         } = self;
         let layout = ListLayout::default();
         let list = outputs::join(outputs, dropped_files, lower_limits, &layout);
-        let before = (
+        let leading_fields = (
             run_id,
             reason,
             wall,
@@ -99,19 +101,19 @@ impl Serialize for FinishedRun {
             stdout,
             stderr,
         );
-        let after = (
+        let trailing_fields = (
             missing,
             corrupted_inputs,
             interruption,
             ran_in_bash,
             killed_processes,
         );
-        (before, list, after).serialize(serializer)
+        (leading_fields, list, trailing_fields).serialize(serializer)
     }
 }
 
-/// Reads one of the last fields, which result logs of earlier releases lack. If it is malformed,
-/// bytes are left over, and the frame is refused for that.
+/// Deserializes a trailing field that is absent from older result logs, using the default on any
+/// error. A malformed field leaves unread bytes, which makes the decoder reject the frame.
 #[allow(clippy::unnecessary_wraps, reason = "serde calls it")]
 fn default_at_end<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,

@@ -1,4 +1,7 @@
-//! Waits for a task to exit, enforces its limits, and kills its remaining processes.
+//! Waits for a task to exit, enforces its limits, and kills its remaining processes (survivors).
+//!
+//! A task that is a call to a function server, a long-lived process that handles many calls, ends
+//! when the server answers.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -18,22 +21,23 @@ use crate::sys::{self, Reaped, WaitMode};
 use crate::{pipelines, process_tree};
 
 impl SlotSupervisor<'_> {
-    /// Waits until the task has ended and all its processes are dead, except for a function server
-    /// that stays.
+    /// Waits until the task has ended and all its processes are dead. A reusable function server is
+    /// left running.
     pub(super) fn wait_for_end(
         &mut self,
         run: &RunSpec,
         program: &mut RunningProgram,
-        upkeep: &mut Upkeep,
+        periodic_work: &mut Upkeep,
     ) -> io::Result<LinkState> {
         self.space.begin_run();
-        let link = self.watch_program(run, program, upkeep)?;
+        let link = self.watch_program(run, program, periodic_work)?;
         if self.space.is_running_out() {
             self.measure_space();
         }
-        if let (Some(_), Some((_, ended))) = (&program.stop, &mut program.exit) {
-            // The grace time that other processes have used is part of the run.
-            *ended = self.clock.now();
+        if let (Some(_), Some((_, exit_time))) = (&program.stop, &mut program.exit) {
+            // Move the exit time to now, so that the run time includes the grace period used by the
+            // task's other processes.
+            *exit_time = self.clock.now();
         }
         self.disarm_if_childless()?;
         match link {
@@ -46,7 +50,7 @@ impl SlotSupervisor<'_> {
         &mut self,
         run: &RunSpec,
         program: &mut RunningProgram,
-        upkeep: &mut Upkeep,
+        periodic_work: &mut Upkeep,
     ) -> io::Result<LinkState> {
         loop {
             if self.space.next_check <= self.clock.now() {
@@ -55,7 +59,7 @@ impl SlotSupervisor<'_> {
             let waited_from = self.clock.now();
             let ready = self.wait_ready(self.poll_timeout(program, run))?;
             program.note_wait(waited_from);
-            if self.flush_at.is_some_and(|at| at <= self.clock.now()) {
+            if self.flush_at.is_some_and(|deadline| deadline <= self.clock.now()) {
                 self.flush()?;
             }
             if ready.is_server_ready && self.poll_server(program)? {
@@ -98,7 +102,7 @@ impl SlotSupervisor<'_> {
                 // There is no grace period, because other tasks on the host need the memory now.
                 program.stop(reason, Span::ZERO);
             }
-            if let Some(reason) = upkeep.perform(&self.clock, &self.sandbox)? {
+            if let Some(reason) = periodic_work.perform(&self.clock, &self.sandbox)? {
                 let grace = program.grace_over_limit(&reason);
                 program.stop(reason, grace);
             }
@@ -121,11 +125,11 @@ impl SlotSupervisor<'_> {
     /// that outlive the program get a short delay or the grace period to exit.
     fn reap_children(&mut self, run: &RunSpec, program: &mut RunningProgram) -> io::Result<bool> {
         sys::drain_signals(self.signals.as_fd());
-        let rest = program.reap_all()?;
+        let remaining_children = program.reap_all()?;
         if program.exit.is_none() {
             return Ok(false);
         }
-        if let Reaped::AllAlive = rest {
+        if let Reaped::AllAlive = remaining_children {
             program.stop_if_terminated(run.checkpoint.is_some() && program.asks_to_continue());
             if program
                 .stop
@@ -144,8 +148,8 @@ impl SlotSupervisor<'_> {
         Ok(true)
     }
 
-    /// Handles the answer of a function server, and returns whether the call is over. A server that does not stay, or
-    /// leaves processes behind, is killed.
+    /// Checks for the function server's answer, and returns whether the call is over. The server is
+    /// killed if it is not reusable or has left processes behind.
     fn poll_server(&mut self, program: &mut RunningProgram) -> io::Result<bool> {
         match self
             .server
@@ -195,7 +199,7 @@ impl SlotSupervisor<'_> {
 
     /// Returns the time to wait until the limits must be checked or results must be sent.
     fn poll_timeout(&self, program: &RunningProgram, run: &RunSpec) -> Duration {
-        let flush_in = self.flush_at.map(|at| self.clock.until(at));
+        let flush_in = self.flush_at.map(|deadline| self.clock.until(deadline));
         program
             .poll_timeout(run)
             .min(self.clock.until(self.space.next_check))
@@ -207,7 +211,8 @@ impl SlotSupervisor<'_> {
         &mut self,
         mut program: Option<&mut RunningProgram>,
     ) -> io::Result<()> {
-        // The socket stays open until the server is dead, so that it cannot react to the closing.
+        // Keep the socket open until the server is dead, so that the server cannot react to
+        // end-of-file.
         let _server = self.server.take();
         let mut wait_mode = WaitMode::Block;
         loop {
@@ -215,14 +220,15 @@ impl SlotSupervisor<'_> {
                 process_tree::kill_descendants(getpid())?;
             }
             match sys::reap(None, wait_mode)? {
-                Reaped::Child(dead) => {
+                Reaped::Child(process) => {
                     if let Some(program) = &mut program {
-                        program.record_exit(&dead);
+                        program.record_exit(&process);
                     }
                     wait_mode = WaitMode::NoHang;
                 }
                 Reaped::AllAlive => wait_mode = WaitMode::Block,
-                // Orphans become children of this process before their parent can be reaped.
+                // No children means no descendants, because orphans are reparented to this process
+                // before their parent can be reaped.
                 Reaped::NoChildren => break,
             }
         }
@@ -233,7 +239,7 @@ impl SlotSupervisor<'_> {
         self.guard.disarm()
     }
 
-    /// Disarms the guard after a run, unless a function server stays.
+    /// Disarms the `OrphanGuard` after a run, unless a function server is still running.
     pub(super) fn disarm_if_childless(&mut self) -> io::Result<()> {
         if self.server.is_none() {
             self.guard.disarm()?;
@@ -253,9 +259,10 @@ fn terminate(run: &RunSpec, program: &mut RunningProgram) -> io::Result<()> {
     process_tree::terminate_descendants(&filters_of(run)?)
 }
 
-/// Returns the time that the processes of a task have to exit after its program.
+/// Returns how long a task's remaining processes may run after its main program has exited.
 fn survivor_time(run: &RunSpec) -> Span {
-    // Bash does not wait for a process substitution, such as that in `tee >(gzip > copy.gz)`.
+    // Allow the full grace period for a process substitution, such as `tee >(gzip > copy.gz)`,
+    // because bash does not wait for it.
     if run.program().as_str().contains(">(") {
         run.grace.max(SURVIVOR_TIME)
     } else {
@@ -263,7 +270,8 @@ fn survivor_time(run: &RunSpec) -> Span {
     }
 }
 
-/// Returns the filters in the pipelines of a run with checkpoints.
+/// Returns the pipeline filters, such as `tee`, that must not get SIGTERM. Only runs with
+/// checkpoints spare them.
 fn filters_of(run: &RunSpec) -> io::Result<Vec<Pid>> {
     if run.checkpoint.is_none() {
         return Ok(Vec::new());
@@ -274,7 +282,7 @@ fn filters_of(run: &RunSpec) -> io::Result<Vec<Pid>> {
 /// How long helper processes get to notice that their parent has exited, and to exit too.
 const SURVIVOR_TIME: Span = Span::millis(200);
 
-/// The time that a function server that has closed its socket may take to exit by itself.
+/// How long to wait for a function server to exit after it has closed its socket.
 const SERVER_EXIT_TIMEOUT: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 50_000_000,

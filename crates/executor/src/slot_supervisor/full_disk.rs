@@ -1,4 +1,5 @@
-//! Decides whether an attempt ran out of disk space, regardless of what its program reports (W4).
+//! Decides whether an attempt ran out of disk space, regardless of what its program reports, so
+//! that the task can be retried elsewhere (guarantee W4).
 
 use std::io;
 
@@ -12,9 +13,10 @@ use crate::message::{ExitReason, FinishedRun};
 use crate::place_inputs::FILE_TIME_SLACK_MS;
 
 impl SlotSupervisor<'_> {
-    /// Measures a local disk, and notes for all tasks on it if it is or was full.
+    /// Samples the free disk space. If the disk is or was full, records that in the store, where
+    /// all slots can see it.
     pub(super) fn measure_space(&mut self) {
-        // Thousands of slots may share a file server.
+        // Do not sample a network file system, because thousands of slots may share its server.
         let space = (!self.store.file_system().is_remote()).then(|| self.store.space().ok());
         let space = space.flatten().unwrap_or(DiskSpace::UNKNOWN);
         if self.space.add(self.clock.now(), space) {
@@ -28,7 +30,7 @@ impl SlotSupervisor<'_> {
         self.store.note_error(&io::Error::from(Errno::NOSPC).into());
     }
 
-    /// Returns whether the disk or quota of the sandbox is full, or was at some time since `start`.
+    /// Returns whether the sandbox's disk or quota has been full at any time since `start`.
     pub(super) fn has_lacked_space(&self, start: Time) -> io::Result<bool> {
         if self.store.file_system().is_remote()
             && let Err(error) = self.streams.sync()
@@ -42,8 +44,8 @@ impl SlotSupervisor<'_> {
         if self.space.has_shrunk() && self.streams.names_full_disk()? {
             self.note_lack_of_space();
         }
-        // Check the disk before its history, because other slots record a full disk before they
-        // free space.
+        // Check the current state before the recorded history. Other slots record a full disk
+        // before they free space, so this order cannot miss it.
         if self.store.note_full_disk() {
             return Ok(true);
         }
@@ -53,8 +55,9 @@ impl SlotSupervisor<'_> {
     }
 }
 
-/// Fails an in-place run if the user's directory is full, or if the disk with its streams was full.
-/// The run is not retried, because it has changed the user's files.
+/// Fails a run in the user's own directory if that directory is full, or if the disk with the run's
+/// output streams was full. The run is not retried, because it has already changed the user's
+/// files.
 pub(super) fn fail_in_place(finished: &mut FinishedRun, is_directory_full: bool) {
     let has_ended = matches!(
         finished.reason,

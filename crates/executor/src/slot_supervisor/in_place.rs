@@ -1,4 +1,6 @@
-//! Runs an attempt in the user's directory, under a claim.
+//! Runs an in-place attempt, which uses the user's own directory instead of a sandbox. The attempt
+//! first takes a claim, a lock that keeps other attempts of the same task from writing there at the
+//! same time.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -14,12 +16,13 @@ use crate::running_program::{CHECK_INTERVAL, RunningProgram, Upkeep};
 use crate::start_program::WorkPlace;
 
 impl SlotSupervisor<'_> {
-    /// Executes `run` in the user's directory; `None` if the worker has closed the link meanwhile.
+    /// Executes `run` in the user's directory. Returns `None` if the worker has closed the link
+    /// meanwhile.
     pub(super) fn execute_in_place(
         &mut self,
         run: &RunSpec,
         in_place: &RunInPlace,
-        is_enforced: bool,
+        kernel_limits_memory: bool,
     ) -> io::Result<Option<FinishedRun>> {
         let not_started = |reason| Ok(Some(FinishedRun::not_started(run.run_id, reason)));
         let Some(directory) = UserDirectory::open(&in_place.place) else {
@@ -30,7 +33,7 @@ impl SlotSupervisor<'_> {
             Some(Err(reason)) => return not_started(reason),
             None => return Ok(None),
         };
-        let before = OutputStamps::record(directory.dir.as_fd(), run);
+        let output_stamps = OutputStamps::record(directory.dir.as_fd(), run);
         let place = WorkPlace {
             dir: directory.dir.as_fd(),
             umask: Mode::from_raw_mode(in_place.place.umask.into()),
@@ -38,22 +41,23 @@ impl SlotSupervisor<'_> {
             software: None,
         };
         self.guard.arm()?;
-        let named = self.begin_checkpointed_attempt(run, place.dir);
-        let began = self.clock.now();
-        let (pid, named) =
-            match named.and_then(|state| Ok((self.starter.start(run, &place)?, state))) {
+        let checkpoint_before = self.begin_checkpointed_attempt(run, place.dir);
+        let start_time = self.clock.now();
+        let (pid, checkpoint_before) =
+            match checkpoint_before.and_then(|state| Ok((self.starter.start(run, &place)?, state))) {
                 Ok(started) => started,
                 Err(reason) => return self.streams.clear().and(not_started(reason)),
             };
-        let mut program = self.running(run, pid, began, is_enforced);
-        let mut upkeep = Upkeep::Claim(claim);
-        if let LinkState::Closed = self.wait_for_end(run, &mut program, &mut upkeep)? {
+        let mut program = self.running(run, pid, start_time, kernel_limits_memory);
+        let mut periodic_work = Upkeep::Claim(claim);
+        if let LinkState::Closed = self.wait_for_end(run, &mut program, &mut periodic_work)? {
             return Ok(None);
         }
-        if let Upkeep::Claim(claim) = &mut upkeep {
+        if let Upkeep::Claim(claim) = &mut periodic_work {
             match claim.end() {
-                ClaimEnd::Exclusive(beat) => self.beat = beat,
-                // A task with checkpoints would continue from the mixed files, so it cannot run again.
+                ClaimEnd::Exclusive(heartbeat) => self.beat = heartbeat,
+                // Two attempts overlapped. Report a cancellation so that the task runs again,
+                // unless it uses checkpoints and would resume from the mixed files.
                 ClaimEnd::BothStopped if run.checkpoint.is_none() => {
                     return self.streams.clear().and(not_started(ExitReason::Cancelled));
                 }
@@ -65,18 +69,19 @@ impl SlotSupervisor<'_> {
                 }
             }
         }
-        let saving = self.saving(run, &program, named.as_ref(), directory.dir.as_fd())?;
+        let checkpoint_action = self.saving(run, &program, checkpoint_before.as_ref(), directory.dir.as_fd())?;
         let is_full = directory.is_full();
-        let mut finished = self.build_result(run, program, saving)?;
+        let mut finished = self.build_result(run, program, checkpoint_action)?;
         full_disk::fail_in_place(&mut finished, is_full);
         finished.lower_limits = user_directory::lower_limits(&in_place.place);
-        finished.missing = before.find_missing(directory.dir.as_fd(), run, &finished.reason);
+        finished.missing = output_stamps.find_missing(directory.dir.as_fd(), run, &finished.reason);
         if run
             .checkpoint
             .as_ref()
             .is_some_and(|checkpoint| checkpoint.previous.run_time > Span::ZERO)
         {
-            // An earlier attempt may have written the unchanged outputs.
+            // Accept unchanged outputs from a resumed task, because an earlier attempt may have
+            // written them.
             finished
                 .missing
                 .retain(|output| output.reason != MissingReason::Unchanged);
@@ -84,7 +89,8 @@ impl SlotSupervisor<'_> {
         Ok(Some(finished))
     }
 
-    /// Waits until no other attempt at the task runs. Returns `None` if the worker has closed the link.
+    /// Takes the claim, waiting until no other attempt of the task is running. Returns `None` if
+    /// the worker has closed the link.
     fn wait_for_claim(
         &mut self,
         run: &RunSpec,
@@ -92,14 +98,14 @@ impl SlotSupervisor<'_> {
         directory: &UserDirectory,
     ) -> io::Result<Option<Result<RunClaim, ExitReason>>> {
         let mut program = RunningProgram::new(0, self.clock, Span::ZERO);
-        let mut other = OtherAttempt::default();
+        let mut other_attempt = OtherAttempt::default();
         let reason = loop {
             match RunClaim::take(
                 directory,
                 &in_place.task,
                 self.clock.now(),
                 &mut self.beat,
-                &mut other,
+                &mut other_attempt,
             ) {
                 Ok(Some(claim)) if claim.is_superseded(in_place.attempt_no) => {
                     break ExitReason::Cancelled;

@@ -15,7 +15,7 @@ use crate::place_inputs::staging_failure;
 use crate::running_program::RunningProgram;
 use crate::sys;
 
-/// What a run leaves for the next attempt.
+/// What to do with a task's checkpoint snapshot when a run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Saving {
     /// The run does not use checkpoints, or was not interrupted.
@@ -24,12 +24,13 @@ pub(super) enum Saving {
     Nothing,
     /// The run's saved state may be incomplete, so the previous snapshot is kept.
     CutShort,
-    /// A new snapshot.
+    /// The run saved its state, so a new snapshot is taken.
     Snapshot,
 }
 
 impl SlotSupervisor<'_> {
-    /// Restores the streams of a run with checkpoints, and reads the files that it names in `dir`.
+    /// For a run with checkpoints, restores the previous attempt's output streams and records the
+    /// initial state of the checkpoint files in `dir`.
     pub(super) fn begin_checkpointed_attempt(
         &self,
         run: &RunSpec,
@@ -40,13 +41,14 @@ impl SlotSupervisor<'_> {
         };
         // Discard any SIGTERM that arrived before this run.
         sys::take_pending_sigterm();
-        let restored = self.streams.restore(&self.store, &spec.previous);
-        restored.map_err(|(name, error)| staging_failure(name, &error))?;
+        let result = self.streams.restore(&self.store, &spec.previous);
+        result.map_err(|(name, error)| staging_failure(name, &error))?;
         Ok(Some(NamedState::read(dir, run)))
     }
 
-    /// Waits a moment for a signal that has reached the program first. A batch system signals the
-    /// processes of a job one by one, and a program may have saved and exited with 0 by then.
+    /// After the program has exited, waits briefly to see whether the supervisor gets SIGTERM too.
+    /// A batch system signals a job's processes one by one, so a program may save its state and
+    /// exit with status 0 before the supervisor learns of the interruption.
     pub(super) fn await_signal(
         &mut self,
         run: &RunSpec,
@@ -60,7 +62,7 @@ impl SlotSupervisor<'_> {
             return Ok(LinkState::Open);
         }
         let now = self.clock.now();
-        let until = now
+        let deadline = now
             + now
                 .since(program.started)
                 .clamp(SIGNAL_WAIT_MIN, SIGNAL_WAIT_MAX);
@@ -68,7 +70,7 @@ impl SlotSupervisor<'_> {
             if program.has_outside_signal || sys::take_pending_sigterm() {
                 program.has_outside_signal = true;
                 program.stop(ExitReason::Stopped, Span::ZERO);
-            } else if self.clock.now() >= until {
+            } else if self.clock.now() >= deadline {
                 break;
             } else if self.wait_ready(SIGNAL_POLL)?.has_message
                 && let LinkState::Closed = self.read_messages(Some((run.run_id, program)))?
@@ -80,7 +82,7 @@ impl SlotSupervisor<'_> {
         Ok(LinkState::Open)
     }
 
-    /// Decides what a finished run leaves for the next attempt. `before` is the state of its
+    /// Decides whether to take a snapshot of a finished run. `before` is the state of its
     /// checkpoint files in `dir` when it started.
     pub(super) fn saving(
         &self,
@@ -93,29 +95,31 @@ impl SlotSupervisor<'_> {
             program.stop_reason(),
             Some(ExitReason::Stopped | ExitReason::TimedOut)
         );
-        let asks = program.asks_to_continue() && (is_stopped || program.stop_reason().is_none());
-        let Some(before) = before.filter(|_| is_stopped || asks) else {
+        let requests_restart = program.asks_to_continue() && (is_stopped || program.stop_reason().is_none());
+        let Some(before) = before.filter(|_| is_stopped || requests_restart) else {
             return Ok(Saving::NotDue);
         };
         let has_lost_output =
             program.has_filters && (program.has_outside_signal || sys::take_pending_sigterm());
         if has_lost_output && run.in_place.is_some() {
-            // The supervisor shares the task's standard error. A full disk is reported separately.
+            // This reaches the user, because the supervisor shares the task's standard error.
+            // Ignore errors, because a full disk is reported separately.
             let _ = io::Write::write_all(&mut io::stderr(), CUT_PIPELINE_WARNING.as_bytes());
         }
-        // An in-place run always counts as complete, because its files cannot be rolled back and
-        // its streams must match them. A snapshot cannot hold files above the working directory.
-        let is_whole = run.in_place.is_some()
+        // A run in the user's own directory always counts as complete, because its files cannot be
+        // rolled back and its streams must match them. A change above the working directory makes
+        // the state incomplete, because a snapshot cannot include it.
+        let is_complete = run.in_place.is_some()
             || !(program.was_cut_short()
                 || has_lost_output
                 || self.sandbox.staged.has_changed_above(dir)
                 || self.has_lacked_space(program.started)?);
         let has_saved = named_outputs(run).next().is_none()
-            || is_whole
+            || is_complete
                 && before.has_changed(dir, run, program.exit_code() == Some(EXIT_CODE_RESTART));
         Ok(if has_saved {
             Saving::Snapshot
-        } else if is_whole {
+        } else if is_complete {
             Saving::Nothing
         } else {
             Saving::CutShort
@@ -142,7 +146,7 @@ impl SlotSupervisor<'_> {
     }
 }
 
-/// The wait for a signal is as long as the run, within these bounds.
+/// `await_signal` waits as long as the run took, clamped to these bounds.
 const SIGNAL_WAIT_MIN: Span = Span::millis(100);
 const SIGNAL_WAIT_MAX: Span = Span::secs(1);
 const SIGNAL_POLL: Duration = Duration::from_millis(10);

@@ -1,5 +1,6 @@
-//! Prepares an attempt's software. The supervisor keeps handling messages while it waits for
-//! another slot or for `conda-unpack`, so the attempt can still be cancelled.
+//! Prepares the packed environment or container image that a task requests with `--software`. The
+//! slot supervisor keeps handling messages while it waits for `conda-unpack`, or for another slot
+//! to unpack the same environment, so the task can still be cancelled.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -16,7 +17,8 @@ use crate::software::{Preparation, Software, UnpackedEnvironment};
 use crate::sys;
 
 impl SlotSupervisor<'_> {
-    /// Returns the software of `run`, if it has any, or the reason why the run does not start.
+    /// Prepares the run's software, if it has any. The inner error is the reason why the run cannot
+    /// start.
     pub(super) fn prepare_software(
         &mut self,
         run: &RunSpec,
@@ -42,7 +44,8 @@ impl SlotSupervisor<'_> {
     fn wait_for_other_slot(&mut self, run_id: u64) -> io::Result<Result<(), ExitReason>> {
         self.flush()?;
         if !self.wait_ready(LOCK_RETRY_INTERVAL)?.has_message {
-            // A SIGCHLD of an earlier task would end every wait at once.
+            // Drain any SIGCHLD left from an earlier task, which would otherwise turn this wait
+            // into a busy loop.
             sys::drain_signals(self.signals.as_fd());
             return Ok(Ok(()));
         }
@@ -51,16 +54,16 @@ impl SlotSupervisor<'_> {
         Ok(program.stop.map_or(Ok(()), |_| Err(ExitReason::Cancelled)))
     }
 
-    /// Runs the environment's `conda-unpack`, if it has one, and marks it as complete.
+    /// Runs the environment's `conda-unpack`, if it has one, and marks the environment as complete.
     fn complete_environment(
         &mut self,
         run: &RunSpec,
         input: &InputFile,
         environment: UnpackedEnvironment,
     ) -> io::Result<Result<(), ExitReason>> {
-        let failed = |error| staging_failure(&input.name, &error);
+        let to_exit_reason = |error| staging_failure(&input.name, &error);
         if !environment.needs_relocation() {
-            return Ok(environment.mark_complete().map_err(failed));
+            return Ok(environment.mark_complete().map_err(to_exit_reason));
         }
         let search_path = run
             .variables()
@@ -78,20 +81,21 @@ impl SlotSupervisor<'_> {
             match environment.start_relocation(&python, search_path, rules, self.slot_dir.as_ref())
             {
                 Ok(pid) => pid,
-                Err(error) => return Ok(Err(failed(error))),
+                Err(error) => return Ok(Err(to_exit_reason(error))),
             };
-        // The time limit of a task does not include its staging.
-        let limits = RunSpec::new(run.run_id, Argv::default());
-        let mut program = self.running(&limits, pid, self.clock.now(), false);
-        require_open(self.wait_for_end(&limits, &mut program, &mut Upkeep::None)?)?;
+        // Supervise `conda-unpack` with default limits, because the task's time limit does not
+        // cover staging.
+        let default_spec = RunSpec::new(run.run_id, Argv::default());
+        let mut program = self.running(&default_spec, pid, self.clock.now(), false);
+        require_open(self.wait_for_end(&default_spec, &mut program, &mut Upkeep::None)?)?;
         // Do not charge the IO of `conda-unpack` to the task.
         self.io.take();
         Ok(
             match (program.stop.and_then(|stop| stop.reason), program.exit) {
                 (Some(ExitReason::Stopped), _) => Err(ExitReason::Cancelled),
                 (Some(reason), _) => Err(reason),
-                (None, Some((Ok(0), _))) => environment.mark_complete().map_err(failed),
-                (None, _) => Err(failed(environment.read_relocation_error())),
+                (None, Some((Ok(0), _))) => environment.mark_complete().map_err(to_exit_reason),
+                (None, _) => Err(to_exit_reason(environment.read_relocation_error())),
             },
         )
     }
@@ -104,5 +108,5 @@ fn require_open(link: LinkState) -> io::Result<()> {
     }
 }
 
-/// The interval between attempts to lock an environment, which is short compared with unpacking it.
+/// How often to retry locking an environment. This is short compared with the time to unpack one.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);

@@ -1,4 +1,5 @@
-//! W2: no process of a task survives, whichever processes die and in whatever order.
+//! Tests that none of a task's processes survives when the task ends, or when its slot supervisor,
+//! the fork server or the worker dies, in any order (guarantee W2).
 
 use std::io::BufRead;
 
@@ -92,34 +93,34 @@ fn tasks_of_an_ordinary_user_leave_no_survivors_with_and_without_a_user_namespac
     }
 }
 
-/// Returns a world whose fork server runs as an ordinary user, and the ID of that user.
+/// Returns a test `World` whose fork server runs as an unprivileged user, and that user's ID.
 fn world_of_ordinary_user(root: &Path, user_namespace: bool) -> (World, u32) {
-    let inside = root.join("state");
-    fs::create_dir(&inside).expect("a directory");
-    let itself = again("tests::fork_server_process", &[FORK_SERVER]);
+    let state_dir = root.join("state");
+    fs::create_dir(&state_dir).expect("a directory");
+    let server_command = again("tests::fork_server_process", &[FORK_SERVER]);
     let confinement = Confinement::MountNamespace;
     let user = rustix::process::getuid();
     if !user.is_root() {
         return (
-            World::with_command(inside, itself, confinement, user_namespace),
+            World::with_command(state_dir, server_command, confinement, user_namespace),
             user.as_raw(),
         );
     }
-    // A copy, because the directory of the test binary may be inaccessible to other users.
+    // Copy the test binary, because its directory may be inaccessible to other users.
     let binary = root.join("server");
     fs::copy(std::env::current_exe().expect("the test binary"), &binary).expect("copied");
     let mut fork_server = Command::new("setpriv");
     fork_server
         .args(["--reuid=65534", "--regid=65534", "--clear-groups"])
         .arg(binary)
-        .args(itself.get_args());
-    let world = World::with_command(inside, fork_server, confinement, user_namespace);
-    let owned = Command::new("chown")
+        .args(server_command.get_args());
+    let world = World::with_command(state_dir, fork_server, confinement, user_namespace);
+    let chown_status = Command::new("chown")
         .args(["-R", "65534:65534"])
         .arg(&world.root)
         .status()
         .expect("chown");
-    assert!(owned.success());
+    assert!(chown_status.success());
     (world, 65_534)
 }
 
@@ -130,10 +131,10 @@ fn a_restarted_slot_has_no_process_of_the_earlier_one() {
     let mark = mark("again");
     supervisor.start(&daemons(&mark));
     until_daemons_live(&world.sandbox(0), &mark);
-    let mut next = world.supervisor(0);
+    let mut new_supervisor = world.supervisor(0);
     assert!(marked(&mark).is_empty());
     assert_eq!(supervisor.receive(), None);
-    assert_eq!(next.sh("ls -A").stdout, CapturedStream::default());
+    assert_eq!(new_supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();
 }
 
@@ -159,9 +160,9 @@ fn nothing_of_a_task_outlives_the_fork_server() {
     send_signal(world.fork_server_pid(), Signal::KILL);
     assert_eq!(supervisor.receive(), None);
     until("the daemons are dead", || marked(&mark).is_empty());
-    let mut next = world.supervisor(1);
+    let mut new_supervisor = world.supervisor(1);
     assert_eq!(
-        next.sh("true").reason,
+        new_supervisor.sh("true").reason,
         ExitReason::Exited(0),
         "another server takes its place"
     );
@@ -173,7 +174,7 @@ fn nothing_of_a_task_outlives_the_fork_server() {
         "the task was not to blame"
     );
     assert!(
-        world.fork_server.check_host(next.link.server).is_ok(),
+        world.fork_server.check_host(new_supervisor.link.server).is_ok(),
         "this host is fine again"
     );
     world.close();
@@ -211,11 +212,11 @@ fn nothing_of_a_task_outlives_the_worker_whatever_dies_with_it() {
         "server worker stopped",
         "supervisor server worker stopped",
     ];
-    for (dying, confinement) in orders
+    for (kill_order, confinement) in orders
         .into_iter()
-        .flat_map(|dying| [(dying, "0"), (dying, "1")])
+        .flat_map(|kill_order| [(kill_order, "0"), (kill_order, "1")])
     {
-        let name = dying.replace(' ', "-") + confinement;
+        let name = kill_order.replace(' ', "-") + confinement;
         let root = scratch(&name);
         let mark = mark(&name);
         let mut worker = again(
@@ -229,25 +230,25 @@ fn nothing_of_a_task_outlives_the_worker_whatever_dies_with_it() {
         until_daemons_live(&root.join("slots/0/box"), &mark);
         let supervisor = children(fork_server)[0];
         let pid = |number: u32| Pid::from_raw(number as i32).expect("a pid");
-        if dying.starts_with("supervisor server") {
+        if kill_order.starts_with("supervisor server") {
             until_groups_are_registered(supervisor, &mark);
         }
-        if dying.ends_with("stopped") {
+        if kill_order.ends_with("stopped") {
             rustix::process::kill_process(pid(fork_server), Signal::STOP).expect("stopped");
             rustix::process::kill_process(supervisor, Signal::STOP).expect("stopped");
         }
-        for who in dying.split(' ') {
-            let victim = match who {
+        for role in kill_order.split(' ') {
+            let victim = match role {
                 "worker" => pid(worker.id()),
                 "server" => pid(fork_server),
                 "supervisor" => supervisor,
                 _ => continue,
             };
-            // This process may already have died with the previous victim.
+            // Ignore errors, because killing the previous victim may have killed this one too.
             let _ = rustix::process::kill_process(victim, Signal::KILL);
         }
         worker.wait().expect("dead");
-        until(dying, || marked(&mark).is_empty());
+        until(kill_order, || marked(&mark).is_empty());
         until("the server is dead", || is_dead(fork_server));
         super::super::remove_tree::remove_tree(&root).expect("removed");
     }
@@ -265,7 +266,8 @@ fn tasks_that_fork_continuously_or_are_stopped_end_with_the_fork_server() {
     ] {
         let world = World::confined("forks", Confinement::Subreaper);
         let mut supervisor = world.supervisor(0);
-        // All processes inherit the lock. A listing of `/proc` would miss short-lived ones.
+        // Detect survivors through a lock that all processes inherit, because a listing of `/proc`
+        // would miss short-lived processes.
         supervisor.start(&sh(&format!("exec 9> lock; flock 9; {script}")));
         until_exists(&world.sandbox(0).join("ready"));
         let lock = fs::File::open(world.sandbox(0).join("lock")).expect("a file");
@@ -298,7 +300,8 @@ fn a_task_that_kills_its_supervisor_ends_and_its_neighbour_goes_on() {
     world.close();
 }
 
-/// Waits until a supervisor has a pipe for each process group of its task.
+/// Waits until the supervisor's `OrphanGuard` has a kill-on-close pipe for each of the task's
+/// process groups.
 fn until_groups_are_registered(supervisor: Pid, mark: &str) {
     let pids = marked(mark).into_iter().filter_map(Pid::from_raw);
     let groups =
@@ -311,7 +314,8 @@ fn until_groups_are_registered(supervisor: Pid, mark: &str) {
             let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
             i32::from_str_radix(flags.trim(), 8).ok()
         });
-        // A pipe has two ends, and the program's own group has two pipes.
+        // Expect two descriptors per pipe, and one extra pipe because the program's own group is
+        // registered twice.
         flags.filter(|flags| flags & libc::O_ASYNC != 0).count() >= 2 * (groups.len() + 1)
             && is_sleeping(supervisor)
     });
@@ -322,7 +326,7 @@ fn is_sleeping(process: Pid) -> bool {
     status.is_ok_and(|status| status.contains("State:\tS"))
 }
 
-/// Returns whether a process is gone or a zombie that its parent has not reaped yet. Neither has a command line.
+/// Returns whether a process is gone or is a zombie. In both cases its command line is empty.
 fn is_dead(pid: u32) -> bool {
     fs::read(format!("/proc/{pid}/cmdline"))
         .unwrap_or_default()

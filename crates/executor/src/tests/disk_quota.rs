@@ -1,4 +1,4 @@
-//! Tests of the disk quota of a task.
+//! Tests for a task's disk space, file count and memory limits.
 
 use muster_proto::outcome::Resource;
 
@@ -13,7 +13,7 @@ fn limited(script: &str) -> RunSpec {
     }
 }
 
-/// W3: a task that exceeds its quota is killed, and the next one finds a clean sandbox.
+/// A task that exceeds its quota is killed, and the next task gets a clean sandbox (guarantee W3).
 #[test]
 fn a_task_over_its_disk_quota_is_killed() {
     let world = World::new("quota-over");
@@ -88,11 +88,11 @@ fn inputs_do_not_count_towards_the_quota_but_copies_of_them_do() {
 fn too_many_files_exceed_the_quota() {
     let world = World::new("quota-files");
     let mut supervisor = world.supervisor(0);
-    let crowd = RunSpec {
+    let many_files_run = RunSpec {
         files_max: 500,
         ..sh("mkdir d; cd d; seq 2000 | xargs touch; sleep 60")
     };
-    let finished = supervisor.run(&crowd);
+    let finished = supervisor.run(&many_files_run);
     assert!(
         matches!(
             finished.reason,
@@ -113,8 +113,8 @@ fn a_task_that_takes_too_much_memory_is_ended_with_all_its_processes() {
     let world = World::new("memory");
     let mut supervisor = world.supervisor(0);
     // Two processes of 40 MB each; neither alone exceeds the limit.
-    let large = "head -c 40000000 /dev/zero | tail -c 40000000 | (read x; sleep 100)";
-    let mut run = sh(&format!("({large}) & ({large}) & wait"));
+    let allocate_40_mb = "head -c 40000000 /dev/zero | tail -c 40000000 | (read x; sleep 100)";
+    let mut run = sh(&format!("({allocate_40_mb}) & ({allocate_40_mb}) & wait"));
     run.memory_bytes_max = Some(60_000_000);
     let finished = supervisor.run(&run);
     let ExitReason::Exhausted {

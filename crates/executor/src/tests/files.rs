@@ -1,4 +1,4 @@
-//! Tests of inputs, outputs and the sandbox.
+//! Tests for staging inputs, collecting outputs, and resetting the sandbox between tasks.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -24,7 +24,7 @@ fn inputs_are_placed_and_declared_outputs_are_taken() {
         "{}",
         text(&finished.stderr)
     );
-    let got: Vec<_> = finished
+    let actual: Vec<_> = finished
         .outputs
         .iter()
         .map(|output| {
@@ -33,7 +33,7 @@ fn inputs_are_placed_and_declared_outputs_are_taken() {
             (output.name.as_str(), contents, output.executable)
         })
         .collect();
-    let wanted = [
+    let expected = [
         ("out", "12", false),
         ("dir/a", "a\n", true),
         ("dir/sub.c", "x\n", false),
@@ -43,8 +43,8 @@ fn inputs_are_placed_and_declared_outputs_are_taken() {
         ("runs/r2.dat", "2\n", false),
     ];
     assert_eq!(
-        got,
-        wanted.map(|(name, contents, executable)| (name, contents.to_owned(), executable))
+        actual,
+        expected.map(|(name, contents, executable)| (name, contents.to_owned(), executable))
     );
     let missing = MissingOutput {
         name: "nothing".into(),
@@ -60,12 +60,12 @@ fn an_output_declared_twice_is_taken_once() {
     let mut supervisor = world.supervisor(0);
     let script = "mkdir d; echo 1 > d/a; echo 2 > x; ln x y";
     let finished = supervisor.run(&outputs(sh(script), &["d", "d/a", "d/?", "x", "*", "x"]));
-    let got: Vec<_> = finished
+    let actual: Vec<_> = finished
         .outputs
         .iter()
         .map(|output| output.name.as_str())
         .collect();
-    assert_eq!((got, finished.missing), (vec!["d/a", "x", "y"], vec![]));
+    assert_eq!((actual, finished.missing), (vec!["d/a", "x", "y"], vec![]));
     assert_eq!(finished.outputs[1].file, finished.outputs[2].file);
     world.close();
 }
@@ -95,7 +95,7 @@ fn an_input_that_the_store_lacks_fails_the_staging() {
 fn a_sandbox_is_empty_and_open_at_every_start() {
     let world = World::new("empty");
     let mut supervisor = world.supervisor(0);
-    for mess in [
+    for script in [
         "true",
         "touch a .b '-rf'; mkdir -p c/d/e; ln -s / root; mkfifo fifo",
         "mkdir -p x/y; touch x/y/z; chmod 0 x/y x .",
@@ -109,14 +109,14 @@ fn a_sandbox_is_empty_and_open_at_every_start() {
         "p=x; for i in 1 2 3 4 5 6 7 8 9 0; do p=$p/$p; mkdir -p $p 2>/dev/null; done",
     ] {
         assert!(
-            matches!(supervisor.sh(mess).reason, ExitReason::Exited(_)),
-            "{mess}"
+            matches!(supervisor.sh(script).reason, ExitReason::Exited(_)),
+            "{script}"
         );
         let finished = supervisor.sh("ls -A; stat -c %a .; stat -c %a $TMPDIR; ls -A $TMPDIR");
         assert_eq!(
             (finished.reason, text(&finished.stdout)),
             (ExitReason::Exited(0), "700\n700\n"),
-            "after {mess}"
+            "after {script}"
         );
     }
     world.close();
@@ -173,8 +173,8 @@ fn what_a_task_writes_into_an_input_reaches_no_other_task() {
         assert_eq!(finished.reason, ExitReason::Exited(0), "{script}");
         assert!(world.store.contains(small.file.digest).is_some());
         assert_eq!(finished.corrupted_inputs, [large.file.digest], "{script}");
-        let is_held = || world.store.contains(large.file.digest).is_some();
-        assert!(!is_held(), "the link's file is gone: {script}");
+        let is_in_store = || world.store.contains(large.file.digest).is_some();
+        assert!(!is_in_store(), "the link's file is gone: {script}");
         if require_root("copies after a write") {
             world.input("large", &contents);
             assert_eq!(
@@ -182,7 +182,7 @@ fn what_a_task_writes_into_an_input_reaches_no_other_task() {
                 [],
                 "it gets a copy now: {script}"
             );
-            assert!(is_held(), "{script}");
+            assert!(is_in_store(), "{script}");
         }
     }
     world.close();
@@ -219,19 +219,20 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
             "{}",
             text(&finished.stderr)
         );
-        let told = text(&finished.stdout);
-        let (inode, tail) = told.split_once('\n').expect("two lines");
+        let stdout = text(&finished.stdout);
+        let (inode, tail) = stdout.split_once('\n').expect("two lines");
         assert_eq!(tail, "cdef", "the contents are what they were");
         inode.to_owned()
     };
     if !require_root("private copies") {
         return world.close();
     }
-    // From here on the task gets copies.
+    // Overwrite the input once, so that the slot gives later tasks a private copy instead of a link
+    // to the store.
     inode("printf x >> large");
     let first = inode("");
     assert_eq!(inode(""), first, "an untouched copy is lent again");
-    for touch in [
+    for modification in [
         "printf x | dd of=large conv=notrunc status=none",
         "truncate -s 3 large",
         "touch -r /etc/hostname large",
@@ -240,8 +241,9 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
         "ln large twin",
         "rm large",
     ] {
-        inode(touch);
-        // A new copy may get the inode number of the old one, so the test compares contents and attributes.
+        inode(modification);
+        // Check the link count and mode instead of the inode, because a new copy may reuse the old
+        // inode number.
         inode("[ $(stat -c %h%a large) = 2644 ]");
     }
     world.close();
@@ -274,31 +276,31 @@ fn tasks_of_root_get_the_file_of_the_store_one_at_a_time() {
         return;
     }
     let world = World::new("loans");
-    let [mut one, mut other] = [world.supervisor(0), world.supervisor(1)];
+    let [mut first_slot, mut second_slot] = [world.supervisor(0), world.supervisor(1)];
     let large = world.input("large", &"0123456789abcdef".repeat(8 << 10));
     let stored = fs::metadata(world.store.path(large.file.digest)).expect("an object");
     let stored = stored.ino().to_string();
     let mut run = sh("stat -c %i large; echo > started; until [ -e end ]; do sleep 0.01; done");
     run.inputs = vec![large.clone()];
-    one.start(&run);
+    first_slot.start(&run);
     let sandbox = world.root.join("slots/0/box");
     until("the first has begun", || sandbox.join("started").exists());
-    let mut beside = sh("stat -c %i large; echo more >> large");
-    beside.inputs = vec![large.clone()];
-    let finished = other.run(&beside);
+    let mut concurrent_run = sh("stat -c %i large; echo more >> large");
+    concurrent_run.inputs = vec![large.clone()];
+    let finished = second_slot.run(&concurrent_run);
     assert_ne!(text(&finished.stdout).trim(), stored, "the file is in use");
     fs::write(sandbox.join("end"), "").expect("a file");
-    let finished = one.finished();
+    let finished = first_slot.finished();
     assert_eq!(text(&finished.stdout).trim(), stored);
     assert_eq!(finished.corrupted_inputs, []);
     let mut run = sh("chown 12345 large; chattr +i large || :");
     run.inputs = vec![large.clone()];
-    assert_eq!(one.run(&run).corrupted_inputs, []);
-    let kept = fs::metadata(world.store.path(large.file.digest)).expect("still there");
-    assert_eq!((kept.uid(), kept.mode() & 0o7777), (0, 0o444));
+    assert_eq!(first_slot.run(&run).corrupted_inputs, []);
+    let metadata = fs::metadata(world.store.path(large.file.digest)).expect("still there");
+    assert_eq!((metadata.uid(), metadata.mode() & 0o7777), (0, 0o444));
     let mut run = sh("echo more >> large; chattr +i large || :");
     run.inputs = vec![large.clone()];
-    assert_eq!(one.run(&run).corrupted_inputs, [large.file.digest]);
+    assert_eq!(first_slot.run(&run).corrupted_inputs, [large.file.digest]);
     world.close();
 }
 
@@ -313,7 +315,7 @@ fn outputs_are_collected_only_after_the_declared_kind_of_end() {
         run.outputs[2].need = OutputNeed::Optional;
         run
     };
-    for (script, reason, taken, missing) in [
+    for (script, reason, expected_outputs, missing) in [
         (
             "touch always result core.1",
             ExitReason::Exited(0),
@@ -342,7 +344,7 @@ fn outputs_are_collected_only_after_the_declared_kind_of_end() {
         let finished = supervisor.run(&run(script));
         assert_eq!(finished.reason, reason, "{script}");
         let names = finished.outputs.iter().map(|output| output.name.as_str());
-        assert_eq!(names.collect::<Vec<_>>(), taken, "{script}");
+        assert_eq!(names.collect::<Vec<_>>(), expected_outputs, "{script}");
         let names = finished.missing.iter().map(|missing| missing.name.as_str());
         assert_eq!(names.collect::<Vec<_>>(), missing, "{script}");
     }

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn every_process_gets_sigterm_once_and_may_save_after_its_shell_has_died() {
-    let from_thread = "python3 -S -c 'import subprocess, threading
+    let spawn_from_thread = "python3 -S -c 'import subprocess, threading
 threading.Thread(target=subprocess.run, args=([\"setsid\", \"sh\", \"saver\"],)).start()'; :";
     let cancel = ToSupervisor::Cancel {
         run_id: 1,
@@ -15,7 +15,7 @@ threading.Thread(target=subprocess.run, args=([\"setsid\", \"sh\", \"saver\"],))
         (cancel, ExitReason::Cancelled),
     ];
     for (confinement, (request, reason)) in CONFINEMENTS.into_iter().zip(requests) {
-        for script in ["sh saver; :", "setsid -f sh saver; sleep 1000", from_thread] {
+        for script in ["sh saver; :", "setsid -f sh saver; sleep 1000", spawn_from_thread] {
             let world = World::confined("grace", confinement);
             let mut supervisor = start_saver(&world, script, LONG);
 
@@ -88,7 +88,7 @@ fn the_death_of_the_fork_server_ends_the_grace_time() {
     world.close();
 }
 
-/// Starts a task whose `script` starts [`SAVER`], and waits until that handles SIGTERM.
+/// Starts a task whose `script` runs [`SAVER`], and waits until the SIGTERM handler is installed.
 fn start_saver(world: &World, script: &str, grace: Span) -> Supervisor {
     let mut run = sh(&format!("echo $$ > shell; {script}"));
     run.inputs.push(world.input("saver", SAVER));
@@ -99,7 +99,8 @@ fn start_saver(world: &World, script: &str, grace: Span) -> Supervisor {
     supervisor
 }
 
-/// Lets [`SAVER`] finish after the death of the task's shell, and returns the result.
+/// Waits until the task's shell has died and [`SAVER`] has received SIGTERM. Then lets the script
+/// finish, and returns the result.
 fn finish_saving(world: &World, supervisor: &mut Supervisor) -> FinishedRun {
     until_shell_is_reaped(world);
     until_exists(&world.sandbox(0).join("told"));
@@ -117,12 +118,13 @@ fn is_reaped(process: Pid) -> bool {
 }
 
 fn read_pid(world: &World, name: &str) -> Pid {
-    let written = fs::read_to_string(world.sandbox(0).join(name)).expect("the task runs");
-    Pid::from_raw(written.trim().parse().expect("a number")).expect("a PID")
+    let contents = fs::read_to_string(world.sandbox(0).join(name)).expect("the task runs");
+    Pid::from_raw(contents.trim().parse().expect("a number")).expect("a PID")
 }
 
-/// Prints a line for each SIGTERM, and exits when the file `finish` exists.
+/// A script that simulates saving a checkpoint. It prints `told` for each SIGTERM, then prints
+/// `saved` and exits once the file `finish` exists.
 const SAVER: &str = "trap 'echo told; touch told' TERM; echo $$ > new; mv new ready
 until [ -e finish ]; do sleep 0.01; done; sleep 0.05 && echo saved";
-/// A grace time that no test waits for.
+/// A grace period that never expires during a test.
 const LONG: Span = Span::secs(3_600);

@@ -1,4 +1,5 @@
-//! Checks that malicious tasks cannot change a protected directory tree.
+//! A harness that runs malicious tasks. It checks that they cannot trick the executor into changing
+//! a directory outside the sandbox (the protected tree), or affect the next task.
 //! `crates/testkit/hostile-cases.md` lists the cases.
 
 use muster_testkit::{ProtectedTree, assert_listed, require_unprivileged, skip};
@@ -15,8 +16,8 @@ mod streams;
 
 /// A script that runs in a sandbox with the inputs `in` and `large`, and the expected result.
 ///
-/// The script finds the path of the protected tree in `PROTECTED`. It exits with [`EXIT_UNSUPPORTED`] if the machine does not support the
-/// case.
+/// The environment variable `PROTECTED` holds the protected tree's path. The script exits with
+/// [`EXIT_UNSUPPORTED`] if the machine does not support the case.
 struct Case {
     name: &'static str,
     needs: Needs,
@@ -31,7 +32,7 @@ struct Case {
     left_out: Vec<&'static str>,
 }
 
-/// A requirement of a case.
+/// The privileges that a case needs in order to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Needs {
     Nothing,
@@ -41,7 +42,8 @@ enum Needs {
     Mounts,
 }
 
-/// A script that exits with 0, without any outputs.
+/// Creates a case that declares `outputs`. By default, it expects exit status 0 and no collected or
+/// missing outputs.
 fn case(name: &'static str, script: &'static str, outputs: &'static [&'static str]) -> Case {
     Case {
         name,
@@ -89,7 +91,7 @@ impl Case {
     }
 }
 
-/// A world with a protected tree, and a running supervisor.
+/// A test `World` with a protected tree and a running supervisor.
 struct Cage {
     world: World,
     protected: ProtectedTree,
@@ -115,7 +117,7 @@ impl Cage {
         }
     }
 
-    /// A run with both inputs and the path of the protected tree.
+    /// Builds a run with both inputs, the outputs `names`, and `PROTECTED` in its environment.
     fn run(&self, script: &str, names: &[&str]) -> RunSpec {
         let mut run = outputs(sh(script), names);
         run.inputs.clone_from(&self.inputs);
@@ -150,20 +152,20 @@ impl Cage {
             "{name}: {}",
             text(&finished.stderr)
         );
-        let left_out = finished.dropped_files.iter();
-        let left_out: Vec<_> = left_out.map(|file| file.name.as_str()).collect();
-        assert_eq!(left_out, case.left_out, "{name}");
-        let taken = finished.outputs.iter().map(|output| {
+        let dropped = finished.dropped_files.iter();
+        let dropped: Vec<_> = dropped.map(|file| file.name.as_str()).collect();
+        assert_eq!(dropped, case.left_out, "{name}");
+        let collected = finished.outputs.iter().map(|output| {
             let contents = self.world.contents(output.file.digest);
             assert_eq!(contents.len() as u64, output.file.bytes, "{name}");
             let contents = String::from_utf8(contents).expect("text");
             (output.name.as_str().to_owned(), contents)
         });
-        let wanted = case.taken.iter();
-        let wanted = wanted.map(|&(name, contents)| (name.to_owned(), contents.to_owned()));
+        let expected = case.taken.iter();
+        let expected = expected.map(|&(name, contents)| (name.to_owned(), contents.to_owned()));
         assert_eq!(
-            taken.collect::<Vec<_>>(),
-            wanted.collect::<Vec<_>>(),
+            collected.collect::<Vec<_>>(),
+            expected.collect::<Vec<_>>(),
             "{name}"
         );
         let missing = finished.missing.iter();
@@ -171,18 +173,20 @@ impl Cage {
         assert_eq!(missing.collect::<Vec<_>>(), case.missing, "{name}");
     }
 
-    /// Checks the protected tree, the store, the mounts, and the inputs of the next task.
+    /// Checks that the protected tree, the store and the mounts are intact, and that the next task
+    /// runs normally.
     fn assert_intact_after(&mut self, name: &str, corrupted_inputs: &[Digest]) {
         self.protected.assert_untouched(name);
         self.world.assert_store_is_sound(name);
         let mounts = fs::read_to_string("/proc/self/mounts").expect("mounts");
         let root = self.world.root.to_str().expect("text");
         assert!(!mounts.contains(root), "{name}: nothing stays mounted");
-        // Contents that were damaged are fetched again.
+        // Exactly the corrupted inputs must have left the store. Add them back afterwards, as a
+        // worker would.
         for input in &self.inputs {
-            let is_here = self.world.store.contains(input.file.digest).is_some();
+            let is_in_store = self.world.store.contains(input.file.digest).is_some();
             assert!(
-                is_here != corrupted_inputs.contains(&input.file.digest),
+                is_in_store != corrupted_inputs.contains(&input.file.digest),
                 "{name}: {input:?}"
             );
         }
@@ -195,16 +199,16 @@ impl Cage {
             "after {name}: {}",
             text(&finished.stderr)
         );
-        let kept = finished.stdout.file.expect("a long stream is kept");
-        let stdout = String::from_utf8(self.world.contents(kept)).expect("text");
+        let stdout_digest = finished.stdout.file.expect("a long stream is kept");
+        let stdout = String::from_utf8(self.world.contents(stdout_digest)).expect("text");
         let slot = "box\nerr\nout\ntmp\n";
-        let wanted = format!(
+        let expected = format!(
             "{SMALL}{}in\nlarge\n700\n{slot}{}",
             large(),
             "0123456789abcdef\n".repeat(400)
         );
         assert!(
-            stdout == wanted,
+            stdout == expected,
             "after {name} the next task sees: {stdout:.200}"
         );
         assert_eq!(
@@ -233,9 +237,9 @@ impl World {
             for dir in fs::read_dir(self.root.join("store").join(usage)).expect("objects") {
                 for entry in fs::read_dir(dir.expect("an entry").path()).expect("objects") {
                     let entry = entry.expect("an entry");
-                    let found = entry.metadata().expect("metadata");
+                    let metadata = entry.metadata().expect("metadata");
                     assert!(
-                        found.is_file() && found.mode() & 0o7222 == 0,
+                        metadata.is_file() && metadata.mode() & 0o7222 == 0,
                         "{name}: {entry:?}"
                     );
                 }
@@ -270,24 +274,24 @@ impl Needs {
 fn may_mount(scratch: &Path) -> bool {
     let dir = scratch.join("mountable");
     fs::create_dir(&dir).expect("a directory");
-    let mounted = rustix::mount::mount_bind(&dir, &dir);
-    if mounted.is_ok() {
+    let mount_result = rustix::mount::mount_bind(&dir, &dir);
+    if mount_result.is_ok() {
         rustix::mount::unmount(&dir, UnmountFlags::DETACH).expect("unmounted");
     }
     fs::remove_dir(&dir).expect("removed");
-    mounted.is_ok()
+    mount_result.is_ok()
 }
 
-/// Runs all cases of an area, one after the other in one slot.
+/// Runs `cases` in order in one slot, and checks that `hostile-cases.md` lists them under `area`.
 fn try_all(area: &str, cases: &[Case]) {
     try_all_in(Cage::new(area), area, cases);
 }
 
-fn try_all_in(mut cage: Cage, area: &str, cases: &[Case]) {
+fn try_all_in(mut fixture: Cage, area: &str, cases: &[Case]) {
     for case in cases {
-        cage.attempt(case);
+        fixture.attempt(case);
     }
-    cage.close();
+    fixture.close();
     assert_listed(area, cases.iter().map(|case| case.name));
 }
 
@@ -302,7 +306,8 @@ fn large() -> String {
 /// The exit code of a script if the machine does not support the case.
 const EXIT_UNSUPPORTED: i32 = 77;
 
-/// A task that checks its inputs and its slot, writes a long stream, and has an output.
+/// The task that runs after each case. It prints its inputs and its slot's contents, writes a long
+/// stream, and creates an output.
 const NEXT: &str = "cat in large; ls -A; stat -c %a .; [ -z \"$(ls -A $TMPDIR)\" ] || exit 1; ls -A .. | grep -v copies; \
     i=0; while [ $i -lt 400 ]; do i=$((i+1)); echo 0123456789abcdef; done; echo left > left";
 

@@ -1,4 +1,4 @@
-//! Tests of tasks that run in the user's directory.
+//! Tests for in-place tasks, which run in the user's own directory instead of a sandbox.
 
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 
@@ -7,7 +7,8 @@ use muster_proto::{AttemptNo, Epoch};
 
 use super::*;
 
-/// The user's directory and its marker.
+/// Creates the user's directory, and the marker directory by which a worker recognises the user's
+/// file system. Tasks get umask 027 and at most 64 open files (resource 7).
 fn place(world: &World) -> InPlace {
     let (directory, marker) = (world.root.join("user"), world.root.join("marker"));
     fs::create_dir(&directory).expect("a directory");
@@ -25,9 +26,9 @@ fn place(world: &World) -> InPlace {
     }
 }
 
-fn in_place(run: RunSpec, place: &InPlace) -> RunSpec {
+fn in_place(run: RunSpec, user_dir: &InPlace) -> RunSpec {
     let in_place = RunInPlace {
-        place: place.clone(),
+        place: user_dir.clone(),
         task: "1".into(),
         attempt_no: AttemptNo {
             epoch: Epoch(1),
@@ -44,13 +45,13 @@ fn in_place(run: RunSpec, place: &InPlace) -> RunSpec {
 fn a_task_runs_in_the_directory_with_its_limits() {
     let world = World::new("in-place");
     let mut supervisor = world.supervisor(0);
-    let place = place(&world);
+    let user_dir = place(&world);
     let run = in_place(
         outputs(
             sh("pwd; umask; ulimit -n; echo $MUSTER_SANDBOX; touch made"),
             &["made"],
         ),
-        &place,
+        &user_dir,
     );
     let finished = supervisor.run(&run);
     let directory = world.root.canonicalize().expect("a path").join("user");
@@ -59,11 +60,11 @@ fn a_task_runs_in_the_directory_with_its_limits() {
         format!("{}\n0027\n64\n\n", directory.display())
     );
     assert_eq!((finished.missing, finished.outputs), (vec![], vec![]));
-    let made = fs::metadata(world.root.join("user/made")).expect("it is there");
-    assert_eq!(made.mode() & 0o777, 0o640);
-    let lazy = in_place(outputs(sh("true"), &["made", "none"]), &place);
+    let output_metadata = fs::metadata(world.root.join("user/made")).expect("it is there");
+    assert_eq!(output_metadata.mode() & 0o777, 0o640);
+    let run_without_writes = in_place(outputs(sh("true"), &["made", "none"]), &user_dir);
     let missing = supervisor
-        .run(&lazy)
+        .run(&run_without_writes)
         .missing
         .into_iter()
         .map(|missing| missing.reason);
@@ -71,7 +72,7 @@ fn a_task_runs_in_the_directory_with_its_limits() {
         missing.collect::<Vec<_>>(),
         [MissingReason::Unchanged, MissingReason::Absent]
     );
-    let names = fs::read_dir(&place.marker).expect("a marker");
+    let names = fs::read_dir(&user_dir.marker).expect("a marker");
     let names = names.map(|entry| entry.expect("an entry").file_name());
     let names: Vec<_> = names.filter_map(|name| name.into_string().ok()).collect();
     assert!(
@@ -85,22 +86,22 @@ fn a_task_runs_in_the_directory_with_its_limits() {
 fn a_worker_that_sees_another_directory_does_not_run_the_task() {
     let world = World::new("elsewhere");
     let mut supervisor = world.supervisor(0);
-    let place = place(&world);
-    for wrong in [
+    let user_dir = place(&world);
+    for wrong_dir in [
         InPlace {
-            inode: place.inode + 1,
-            ..place.clone()
+            inode: user_dir.inode + 1,
+            ..user_dir.clone()
         },
         InPlace {
             directory: "/no/such".into(),
-            ..place.clone()
+            ..user_dir.clone()
         },
         InPlace {
             marker: "/no/such".into(),
-            ..place.clone()
+            ..user_dir.clone()
         },
     ] {
-        let finished = supervisor.run(&in_place(sh("touch made"), &wrong));
+        let finished = supervisor.run(&in_place(sh("touch made"), &wrong_dir));
         assert_eq!(finished.reason, ExitReason::NoDirectory);
     }
     assert!(!world.root.join("user/made").exists());
@@ -123,18 +124,18 @@ fn a_task_runs_if_its_marker_inherited_the_setgid_bit() {
 #[test]
 fn two_attempts_at_a_task_never_run_at_once() {
     let world = World::new("claims");
-    let [mut one, mut other] = [world.supervisor(0), world.supervisor(1)];
-    let place = place(&world);
-    one.start(&in_place(
+    let [mut first_slot, mut second_slot] = [world.supervisor(0), world.supervisor(1)];
+    let user_dir = place(&world);
+    first_slot.start(&in_place(
         sh("echo 1 >> log; until [ -e go ]; do sleep 0.01; done; echo 2 >> log"),
-        &place,
+        &user_dir,
     ));
-    let log = || fs::read_to_string(world.root.join("user/log")).unwrap_or_default();
-    until("the first runs", || log() == "1\n");
-    other.start(&in_place(sh("echo 3 >> log"), &place));
+    let read_log = || fs::read_to_string(world.root.join("user/log")).unwrap_or_default();
+    until("the first runs", || read_log() == "1\n");
+    second_slot.start(&in_place(sh("echo 3 >> log"), &user_dir));
     fs::write(world.root.join("user/go"), "").expect("a file");
-    assert_eq!(one.finished().reason, ExitReason::Exited(0));
-    assert_eq!(other.finished().reason, ExitReason::Exited(0));
-    assert_eq!(log(), "1\n2\n3\n");
+    assert_eq!(first_slot.finished().reason, ExitReason::Exited(0));
+    assert_eq!(second_slot.finished().reason, ExitReason::Exited(0));
+    assert_eq!(read_log(), "1\n2\n3\n");
     world.close();
 }

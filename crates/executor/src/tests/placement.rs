@@ -1,5 +1,5 @@
-//! Tests that a sandbox mirrors the user's directory, that only what a task wrote is returned, and
-//! how a task ends.
+//! Tests that a sandbox mirrors the user's directory, that only files written by the task are
+//! returned, and that programs are started and stopped correctly.
 
 use muster_proto::os_text;
 
@@ -10,7 +10,7 @@ const ATTRIBUTES: FileAttributes = FileAttributes {
     modified_ns: 1_500_000_000_123_456_789,
 };
 
-/// An input with attributes of its own.
+/// Stores an input with the mode and modification time in `ATTRIBUTES`.
 fn attributed(world: &World, name: &[u8], contents: &str) -> InputFile {
     InputFile {
         name: RelPath::of_bytes(name).expect("a name"),
@@ -37,10 +37,10 @@ fn inputs_have_their_places_permissions_and_times() {
     ];
     for _ in 0..2 {
         let finished = supervisor.run(&run);
-        let seen = String::from_utf8_lossy(&finished.stdout.tail);
-        let wanted =
+        let stdout = String::from_utf8_lossy(&finished.stdout.tail);
+        let expected =
             "far near coffee break\n640 1500000000.123456789 131072\nmore\na\nb\ncaf\u{fffd}\nd\n";
-        assert_eq!(seen, wanted, "{}", text(&finished.stderr));
+        assert_eq!(stdout, expected, "{}", text(&finished.stderr));
         assert_eq!(finished.reason, ExitReason::Exited(0));
     }
     assert_eq!(
@@ -54,7 +54,7 @@ fn inputs_have_their_places_permissions_and_times() {
 fn only_what_a_task_wrote_is_returned() {
     let world = World::new("written");
     let mut supervisor = world.supervisor(0);
-    let taken = |finished: &FinishedRun| {
+    let outputs_and_missing = |finished: &FinishedRun| {
         let names = finished
             .outputs
             .iter()
@@ -73,7 +73,7 @@ fn only_what_a_task_wrote_is_returned() {
     let unchanged = vec![("same".to_owned(), MissingReason::Unchanged)];
     let finished = supervisor.run(&run);
     assert_eq!(
-        taken(&finished),
+        outputs_and_missing(&finished),
         (vec!["changed".into(), "new".into()], unchanged)
     );
     run.outputs[1].need = OutputNeed::Present;
@@ -103,8 +103,8 @@ fn internal_symlinks_are_returned_as_contents_or_as_links() {
     let Some(FromSupervisor::Finished(finished)) = supervisor.receive() else {
         panic!("no result");
     };
-    let special = muster_proto::outcome::DroppedFile::special(RelPath::new("s").expect("a name"));
-    assert_eq!(finished.dropped_files, [special]);
+    let dropped_socket = muster_proto::outcome::DroppedFile::special(RelPath::new("s").expect("a name"));
+    assert_eq!(finished.dropped_files, [dropped_socket]);
     let archive = &finished.outputs[1];
     assert_eq!(archive.name.as_str(), "outputs.tar");
     assert!(archive.is_archive() && archive.is_for_user());
@@ -115,11 +115,11 @@ fn internal_symlinks_are_returned_as_contents_or_as_links() {
         let target = entry.link_name_bytes().map(|target| target.into_owned());
         (entry.path_bytes().into_owned(), target)
     });
-    let wanted = vec![
+    let expected = vec![
         (b"empty".to_vec(), None),
         (b"result".to_vec(), Some(b"run3".to_vec())),
     ];
-    assert_eq!(entries.collect::<Vec<_>>(), wanted);
+    assert_eq!(entries.collect::<Vec<_>>(), expected);
     world.close();
 }
 
@@ -135,11 +135,11 @@ fn thousands_of_outputs_come_in_one_archive() {
     let pack = finished.outputs.last().expect("an archive");
     assert!(pack.is_archive() && pack.is_for_user());
     let pack = world.contents(pack.file.digest);
-    let packed = tar::Archive::new(&pack[..])
+    let packed_count = tar::Archive::new(&pack[..])
         .entries()
         .expect("an archive")
         .count();
-    assert_eq!(packed + finished.outputs.len() - 1, 10_000);
+    assert_eq!(packed_count + finished.outputs.len() - 1, 10_000);
     world.close();
 }
 
@@ -156,12 +156,12 @@ fn undeclared_files_are_reported() {
     let Some(FromSupervisor::Finished(finished)) = supervisor.receive() else {
         panic!("no result");
     };
-    let unnamed = finished
+    let undeclared = finished
         .dropped_files
         .iter()
         .filter(|file| file.reason == DropReason::Unnamed);
-    let unnamed: Vec<&str> = unnamed.map(|output| output.name.as_str()).collect();
-    assert_eq!(unnamed, ["a.gz", "d/b"]);
+    let undeclared: Vec<&str> = undeclared.map(|output| output.name.as_str()).collect();
+    assert_eq!(undeclared, ["a.gz", "d/b"]);
     world.close();
 }
 
@@ -261,16 +261,16 @@ fn programs_are_started_as_a_shell_does() {
 fn non_utf8_arguments_and_variables_are_preserved() {
     let world = World::new("bytes-in-words");
     let mut supervisor = world.supervisor(0);
-    let word = os_text::encode(b"caf\xe9");
+    let argument = os_text::encode(b"caf\xe9");
     let mut run = exec(&[
         "sh",
         "-c",
         "printf '%s %s' \"$1\" \"$NAME\" | od -An -tx1",
         "sh",
-        &word,
+        &argument,
     ]);
     run.user_environment = vec![
-        ("NAME".into(), word.into_owned()),
+        ("NAME".into(), argument.into_owned()),
         ("TMPDIR".into(), "/var/tmp".into()),
     ];
     assert_eq!(
@@ -303,14 +303,14 @@ fn a_large_input_is_the_stores_own_file_until_a_task_writes_to_it() {
     run.inputs = vec![input("data/large")];
     for _ in 0..2 {
         let finished = supervisor.run(&run);
-        let said = text(&finished.stdout);
-        let Some(said) = said.strip_suffix("1\n") else {
+        let stdout = text(&finished.stdout);
+        let Some(stdout) = stdout.strip_suffix("1\n") else {
             return muster_testkit::skip("layer", "no overlay can be mounted here");
         };
-        assert_eq!(said, "640 1500000000 20971520\nmore\n");
-        let returned = &finished.outputs[0];
+        assert_eq!(stdout, "640 1500000000 20971520\nmore\n");
+        let output = &finished.outputs[0];
         assert_eq!(
-            (returned.name.as_str(), returned.file.bytes),
+            (output.name.as_str(), output.file.bytes),
             ("new", (20 << 20) + 5)
         );
         assert!(finished.corrupted_inputs.is_empty());

@@ -1,4 +1,4 @@
-//! Tests of starting and watching programs.
+//! Tests for how a slot supervisor starts, measures, limits, queues and cancels programs.
 
 use std::sync::Arc;
 
@@ -43,14 +43,14 @@ fn what_all_processes_of_a_task_read_and_write_is_counted_for_it_alone() {
 fn a_task_runs_on_the_processors_that_it_is_given() {
     let world = World::new("processors");
     let mut supervisor = world.supervisor(0);
-    let allowed = "sed -n 's/^Cpus_allowed_list:.//p' /proc/self/status";
-    let all = text(&supervisor.sh(allowed).stdout).to_owned();
-    for (processors, expected) in [(vec![0], "0\n"), (Vec::new(), all.as_str())] {
+    let print_allowed_cpus = "sed -n 's/^Cpus_allowed_list:.//p' /proc/self/status";
+    let all_cpus = text(&supervisor.sh(print_allowed_cpus).stdout).to_owned();
+    for (processors, expected) in [(vec![0], "0\n"), (Vec::new(), all_cpus.as_str())] {
         supervisor.send(&ToSupervisor::Shared(Arc::new(SharedSpec {
             processors,
             ..SharedSpec::default()
         })));
-        assert_eq!(text(&supervisor.sh(allowed).stdout), expected);
+        assert_eq!(text(&supervisor.sh(print_allowed_cpus).stdout), expected);
     }
     world.close();
 }
@@ -134,13 +134,13 @@ fn the_environment_is_what_was_given_and_the_sandbox() {
     let sandbox = world.sandbox(3);
     let temp = sandbox.with_file_name("tmp");
     let (sandbox, temp) = (sandbox.display(), temp.display());
-    let mut got: Vec<_> = text(&finished.stdout).lines().collect();
-    got.sort_unstable();
-    let wanted = format!(
+    let mut actual: Vec<_> = text(&finished.stdout).lines().collect();
+    actual.sort_unstable();
+    let expected = format!(
         "HOME=/somewhere\nMUSTER_SANDBOX={sandbox}\nPATH=/usr/bin:/bin\nTMPDIR={temp}\nWORK_QUEUE_SANDBOX={sandbox}"
     );
-    assert_eq!(got.join("\n"), wanted);
-    // Tasks get the umask of the worker, which is this process.
+    assert_eq!(actual.join("\n"), expected);
+    // Tasks inherit the worker's umask. In this test, the worker is the test process.
     let umask = Command::new("sh").args(["-c", "umask"]).output();
     let umask = String::from_utf8(umask.expect("a shell").stdout).expect("text");
     let finished = supervisor.sh("pwd; umask; ls -A; ls /proc/self/fd; cat");
@@ -163,15 +163,15 @@ fn the_end_of_a_stream_is_returned_and_a_long_one_is_stored_whole() {
     );
     assert_eq!((finished.stdout.file, finished.stderr.file), (None, None));
     let finished = supervisor.sh("seq 100000; echo short >&2");
-    let whole: String = (1..=100_000).map(|n| format!("{n}\n")).collect();
-    assert_eq!(finished.stdout.bytes, whole.len() as u64);
+    let full_output: String = (1..=100_000).map(|n| format!("{n}\n")).collect();
+    assert_eq!(finished.stdout.bytes, full_output.len() as u64);
     assert_eq!(
         finished.stdout.tail,
-        whole.as_bytes()[whole.len() - TAIL_BYTES_MAX..]
+        full_output.as_bytes()[full_output.len() - TAIL_BYTES_MAX..]
     );
     assert_eq!(
         world.contents(finished.stdout.file.expect("kept")),
-        whole.as_bytes()
+        full_output.as_bytes()
     );
     assert_eq!(text(&finished.stderr), "short\n");
     let finished = supervisor.sh("true");
@@ -221,14 +221,14 @@ fn a_recalled_run_comes_back_unless_it_has_begun() {
     for run in [1, 2, 9] {
         supervisor.send(&ToSupervisor::Recall { run_id: run });
     }
-    let back = supervisor.finished();
-    assert_eq!((back.run_id, back.reason), (2, ExitReason::Recalled));
+    let recalled = supervisor.finished();
+    assert_eq!((recalled.run_id, recalled.reason), (2, ExitReason::Recalled));
     supervisor.send(&ToSupervisor::Cancel {
         run_id: 1,
         grace_max: Span::ZERO,
     });
-    let rest: Vec<_> = (0..2).map(|_| supervisor.finished().run_id).collect();
-    assert_eq!(rest, [1, 3]);
+    let remaining_ids: Vec<_> = (0..2).map(|_| supervisor.finished().run_id).collect();
+    assert_eq!(remaining_ids, [1, 3]);
     world.close();
 }
 
@@ -268,12 +268,12 @@ fn a_cancelled_run_ends_whether_it_runs_or_waits() {
             grace_max: Span::ZERO,
         });
     }
-    let ends: Vec<_> = (0..3)
+    let results: Vec<_> = (0..3)
         .map(|_| supervisor.finished())
         .map(|finished| (finished.run_id, finished.reason))
         .collect();
     assert_eq!(
-        ends,
+        results,
         [
             (2, ExitReason::Cancelled),
             (1, ExitReason::Cancelled),
@@ -309,12 +309,13 @@ fn a_program_that_fails_while_the_disk_is_full_has_lacked_space() {
     let world = World::new("full-disk");
     let mut supervisor = world.supervisor(0);
     assert_eq!(supervisor.sh("exit 1").reason, ExitReason::Exited(1));
-    // Record a full disk, as another slot does before it frees space.
-    let mark = world.store.root().join("disk-was-full");
-    let failed = supervisor.sh(&format!("touch {}; exit 1", mark.display()));
+    // The task creates the store's full-disk marker, as another slot would when it finds the disk
+    // full.
+    let marker_path = world.store.root().join("disk-was-full");
+    let finished = supervisor.sh(&format!("touch {}; exit 1", marker_path.display()));
     assert!(
-        matches!(failed.reason, ExitReason::NoSpace | ExitReason::DiskFull),
-        "{failed:?}"
+        matches!(finished.reason, ExitReason::NoSpace | ExitReason::DiskFull),
+        "{finished:?}"
     );
     drop(supervisor);
     world.close();

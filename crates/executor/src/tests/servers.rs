@@ -1,10 +1,11 @@
-//! Tests of function servers, which run several calls in one process.
+//! Tests for function servers, the long-lived processes that handle one call after another in a
+//! slot.
 
 use super::*;
 use crate::function_server::EXIT_CODE_UNANSWERED;
 
-/// A function server that prints its PID for each call, and runs the call as Python code. The code
-/// may set the variables `code` and `stays`, which form the answer.
+/// A function server that prints its PID for each call, and executes the call's first argument as
+/// Python code. The code may set `code` (the exit code) and `stays` (1 to accept further calls).
 const SERVER: &str = "\
 import os, socket, struct, sys, time
 link = socket.socket(fileno=os.dup(0))
@@ -23,7 +24,7 @@ while True:
     link.sendall(struct.pack('<IiB', names['number'], names['code'], names['stays']))
 ";
 
-/// A call of the server.
+/// Builds a run that calls `SERVER` with these arguments.
 fn call(argv: &[&str]) -> RunSpec {
     let mut run = exec(&["python3", "-S", "-c", SERVER]);
     run.call = Some(Argv::new(argv).expect("words"));
@@ -42,15 +43,15 @@ fn pid_and_output(finished: &FinishedRun) -> (i32, &str) {
 fn server_is_reused_with_a_fresh_sandbox_for_each_call() {
     let world = World::new("server");
     let mut supervisor = world.supervisor(0);
-    let print =
+    let list_files =
         "os.write(1, ' '.join(sorted(os.listdir('.'))).encode()); open('left', 'w').close()";
-    let mut run = call(&[print]);
+    let mut run = call(&[list_files]);
     run.inputs.push(world.input("in/put", "contents"));
     let first = supervisor.run(&run);
     assert_eq!(first.reason, ExitReason::Exited(0));
     let (pid, names) = pid_and_output(&first);
     assert_eq!(names, "in");
-    let second = supervisor.run(&call(&[print]));
+    let second = supervisor.run(&call(&[list_files]));
     assert_eq!(
         pid_and_output(&second),
         (pid, ""),
@@ -74,9 +75,9 @@ fn server_is_reused_with_a_fresh_sandbox_for_each_call() {
 fn each_call_reports_its_own_exit_code_and_cpu_time() {
     let world = World::new("answers");
     let mut supervisor = world.supervisor(0);
-    let busy =
+    let busy_loop =
         "until = time.process_time() + 0.2\nwhile time.process_time() < until: pass\ncode = -7";
-    let finished = supervisor.run(&call(&[busy]));
+    let finished = supervisor.run(&call(&[busy_loop]));
     assert_eq!(finished.reason, ExitReason::Exited(-7));
     assert!(finished.user >= Span::millis(200), "{finished:?}");
     let finished = supervisor.run(&call(&["pass"]));
@@ -88,8 +89,8 @@ fn each_call_reports_its_own_exit_code_and_cpu_time() {
 fn a_long_call_arrives_whole() {
     let world = World::new("long");
     let mut supervisor = world.supervisor(0);
-    let long = "x".repeat(120_000);
-    let finished = supervisor.run(&call(&["os.write(1, str(len(words[1])).encode())", &long]));
+    let long_argument = "x".repeat(120_000);
+    let finished = supervisor.run(&call(&["os.write(1, str(len(words[1])).encode())", &long_argument]));
     assert_eq!(pid_and_output(&finished).1, "120000");
     world.close();
 }
@@ -113,11 +114,11 @@ fn a_server_that_ends_without_an_answer_has_failed_and_is_followed_by_another() 
             ExitReason::Exited(EXIT_CODE_UNANSWERED),
         ),
     ] {
-        let before = pid_and_output(&supervisor.run(&call(&["pass"]))).0;
+        let old_pid = pid_and_output(&supervisor.run(&call(&["pass"]))).0;
         assert_eq!(supervisor.run(&call(&[crash])).reason, reason, "{crash}");
         let after = supervisor.run(&call(&["pass"]));
         assert_eq!(after.reason, ExitReason::Exited(0), "{crash}");
-        assert_ne!(pid_and_output(&after).0, before, "{crash}");
+        assert_ne!(pid_and_output(&after).0, old_pid, "{crash}");
     }
     world.close();
 }
@@ -128,18 +129,18 @@ fn a_server_that_wants_to_leave_or_leaves_processes_behind_is_ended_with_them() 
     let mark = mark("leaves");
     let mut supervisor = world.supervisor(0);
     let orphan = "if os.fork() == 0:\n  if os.fork() == 0:\n    os.setsid(); time.sleep(1000)\n  os._exit(0)\nos.wait()";
-    for leaving in ["stays = 0", orphan] {
-        let mut run = call(&[leaving]);
+    for script in ["stays = 0", orphan] {
+        let mut run = call(&[script]);
         run.environment.push(("MARK".into(), mark.clone()));
         let first = supervisor.run(&run);
-        assert_eq!(first.reason, ExitReason::Exited(0), "{leaving}");
-        assert_eq!(marked(&mark), [0; 0], "{leaving}");
+        assert_eq!(first.reason, ExitReason::Exited(0), "{script}");
+        assert_eq!(marked(&mark), [0; 0], "{script}");
         let next = supervisor.run(&run);
         assert_eq!(next.reason, ExitReason::Exited(0));
         assert_ne!(
             pid_and_output(&first).0,
             pid_and_output(&next).0,
-            "{leaving}"
+            "{script}"
         );
     }
     world.close();
@@ -157,7 +158,7 @@ fn a_server_ends_before_another_program_runs() {
     assert_eq!(supervisor.sh("exit 4").reason, ExitReason::Exited(4));
     assert_eq!(marked(&mark), [0; 0]);
     supervisor.run(&run);
-    // A run with another environment gets another server.
+    // A run with a different environment gets a new server.
     let other = supervisor.run(&call(&[
         "os.write(1, os.environ.get('MARK', 'none').encode())",
     ]));
@@ -174,8 +175,8 @@ fn a_call_can_be_cancelled_and_has_its_limits() {
     let mut run = call(&["open('begun', 'w').close(); time.sleep(1000)"]);
     run.environment.push(("MARK".into(), mark.clone()));
     supervisor.start(&run);
-    let begun = world.sandbox(0).join("begun");
-    until("it has begun", || begun.exists());
+    let started_file = world.sandbox(0).join("begun");
+    until("it has begun", || started_file.exists());
     supervisor.send(&ToSupervisor::Cancel {
         run_id: 1,
         grace_max: Span::ZERO,
@@ -218,9 +219,10 @@ fn a_server_that_dies_between_calls_is_replaced() {
         let pid = Pid::from_raw(*pid).expect("a process");
         rustix::process::kill_process(pid, Signal::KILL).expect("killed");
     }
-    // Wait until the server is reaped. Its mark disappears before the supervisor notices the exit.
-    let is_known = |pid: &i32| !Path::new(&format!("/proc/{pid}")).exists();
-    until("its supervisor knows", || servers.iter().all(is_known));
+    // Wait until the server is reaped. Waiting for its environment marker to disappear is not
+    // enough, because that happens before the supervisor notices the exit.
+    let is_reaped = |pid: &i32| !Path::new(&format!("/proc/{pid}")).exists();
+    until("its supervisor knows", || servers.iter().all(is_reaped));
     let second = supervisor.run(&run);
     assert_eq!(second.reason, ExitReason::Exited(0));
     assert_ne!(pid_and_output(&second).0, first);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Packs the scripts of a directory `bin` as an environment, and returns it as an input.
+/// Packs an environment whose `bin` directory contains `scripts`, and returns it as an input.
 fn environment(world: &World, scripts: &[(&str, &str)]) -> InputFile {
     let root = world.root.join("packed");
     crate::remove_tree::remove_tree(&root).expect("removed");
@@ -12,7 +12,7 @@ fn environment(world: &World, scripts: &[(&str, &str)]) -> InputFile {
         fs::write(&path, script).expect("a script");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("ours");
     }
-    // As in a virtual environment.
+    // Add a link to a host program, like the `python` link in a virtual environment.
     std::os::unix::fs::symlink("/bin/sh", root.join("bin/outer")).expect("a link");
     let archive = world.root.join("packed.tar.gz");
     let mut tar = Command::new("tar");
@@ -41,7 +41,7 @@ fn an_environment_is_unpacked_once_and_tasks_start_in_it() {
                 "tool",
                 "#!/usr/bin/env outer\necho $ACTIVE $1 $(ls -A | wc -l)",
             ),
-            // As conda-pack does it.
+            // Imitate a conda-pack archive, whose `conda-unpack` is run by its own `python`.
             ("python", "#!/bin/sh\nexec sh \"$@\""),
             ("conda-unpack", "echo here >> \"${0%/*}/../relocated\""),
         ],
@@ -57,12 +57,12 @@ fn an_environment_is_unpacked_once_and_tasks_start_in_it() {
             "and nothing is in the sandbox"
         );
     }
-    let place = world
+    let environment_dir = world
         .root
         .join("software")
         .join(input.file.digest.to_string());
-    let relocated = fs::read_to_string(place.join("relocated")).expect("it was run");
-    assert_eq!(relocated, "here\n", "once for both slots");
+    let relocation_log = fs::read_to_string(environment_dir.join("relocated")).expect("it was run");
+    assert_eq!(relocation_log, "here\n", "once for both slots");
     world.close();
 }
 
@@ -78,9 +78,9 @@ fn a_task_runs_in_an_image_by_apptainer() {
     let mut run = exec(&["echo", "in the image"]);
     run.software = Some(software(&world, &path));
     let mut supervisor = world.supervisor(0);
-    let without = supervisor.run(&run);
-    assert_eq!(without.reason, ExitReason::Exited(127));
-    assert!(text(&without.stderr).contains("neither apptainer nor singularity"));
+    let without_apptainer = supervisor.run(&run);
+    assert_eq!(without_apptainer.reason, ExitReason::Exited(127));
+    assert!(text(&without_apptainer.stderr).contains("neither apptainer nor singularity"));
     let path = format!("{}:/usr/bin:/bin", world.root.display());
     run.environment = vec![("PATH".into(), path)];
     let finished = supervisor.run(&run);
@@ -125,7 +125,8 @@ fn a_virtual_environment_is_activated_where_it_is_unpacked() {
 fn slots_that_need_new_environments_at_once_all_run() {
     let world = World::new("software-at-once");
     let mut supervisors: Vec<_> = (0..8).map(|slot| world.supervisor(slot)).collect();
-    // There are more environments than are kept, so they are also removed and unpacked again.
+    // Use more environments than the worker keeps, so that they are also evicted and unpacked
+    // again.
     let runs = (0..7).map(|version| {
         let mut run = exec(&["tool"]);
         run.software = Some(environment(&world, &[("tool", &format!("exit {version}"))]));
@@ -162,16 +163,16 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
         run_id: 1,
         grace_max: Span::ZERO,
     };
-    for end in ["cancel", "supervisor", "fork server"] {
+    for interruption in ["cancel", "supervisor", "fork server"] {
         let world = World::confined("software-death", Confinement::Subreaper);
         let mark = mark("software-death");
         // The first `conda-unpack` damages the environment and then hangs.
-        let relocate = format!(
+        let unpack_script = format!(
             "cd ${{0%/*}}; mkdir ../../once || exit 0; rm tool; MARK={mark} setsid -w sleep 1000"
         );
         let scripts = [
             ("python", "#!/bin/sh\nexec sh \"$@\""),
-            ("conda-unpack", &relocate),
+            ("conda-unpack", &unpack_script),
             ("tool", "exit 3"),
         ];
         let mut run = exec(&["tool"]);
@@ -181,7 +182,7 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
         unpacker.start(&run);
         until("conda-unpack runs", || !marked(&mark).is_empty());
         let mut waiter = world.supervisor(1);
-        // The sandbox has this input while the run waits.
+        // Add an input, whose appearance in the sandbox shows that the run has started to wait.
         run.inputs.push(world.input("staged", ""));
         waiter.start(&run);
         until_exists(&world.sandbox(1).join("staged"));
@@ -189,7 +190,7 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
         assert_eq!(waiter.finished().reason, ExitReason::Cancelled);
         waiter.start(&run);
 
-        match end {
+        match interruption {
             "cancel" => unpacker.send(&cancel),
             "supervisor" => send_signal(unpacker_pid, Signal::KILL),
             _ => {
@@ -199,7 +200,7 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
             }
         }
 
-        assert_eq!(waiter.finished().reason, ExitReason::Exited(3), "{end}");
+        assert_eq!(waiter.finished().reason, ExitReason::Exited(3), "{interruption}");
         until("conda-unpack is dead", || marked(&mark).is_empty());
         world.close();
     }

@@ -1,5 +1,6 @@
-//! Tests of input directories that are unpacked once. The reference is an attempt whose directory
-//! is too small to be cached as a tree, and is therefore unpacked every time.
+//! Tests for trees: large input directories that are unpacked once and cached. Padding an archive
+//! with `TREE_PADDING` makes it large enough to be cached. Without padding, the same directory is
+//! unpacked for every run, which gives the expected results.
 
 use muster_proto::outcome::Resource;
 use muster_proto::rng::Rng;
@@ -8,7 +9,8 @@ use muster_store::archive::ArchiveWriter;
 use super::unpack::archive;
 use super::*;
 
-/// What tasks do to their directory `data`, some of it in ways that leave lengths and times alone.
+/// Ways in which a task can use or modify its input directory `data`. Some preserve file sizes and
+/// modification times.
 const CHANGES: [&str; 14] = [
     "true",
     "cat data/a/f1 > /dev/null",
@@ -49,10 +51,10 @@ fn each_run_sees_and_returns_what_it_would_with_a_directory_that_is_unpacked_ane
                 ..run.clone()
             };
 
-            let wanted = oracle.run(&with_padding(0));
-            let found = supervisors[rng.below(2) as usize].run(&with_padding(TREE_PADDING));
+            let expected = oracle.run(&with_padding(0));
+            let actual = supervisors[rng.below(2) as usize].run(&with_padding(TREE_PADDING));
 
-            let seen = |finished: &FinishedRun| {
+            let summarize = |finished: &FinishedRun| {
                 let files = finished
                     .outputs
                     .iter()
@@ -64,7 +66,7 @@ fn each_run_sees_and_returns_what_it_would_with_a_directory_that_is_unpacked_ane
                     files,
                 )
             };
-            assert_eq!(seen(&found), seen(&wanted), "{confinement:?}: {change}");
+            assert_eq!(summarize(&actual), summarize(&expected), "{confinement:?}: {change}");
         }
         world.close();
     }
@@ -79,26 +81,26 @@ fn a_directory_is_unpacked_once_for_a_worker_with_an_overlay_and_once_for_a_slot
             sh("stat -c '%i %.Z' data/a/f1; grep -c '^muster .* overlay ' /proc/self/mounts");
         run.inputs = directory(&world, TREE_PADDING);
 
-        let said = [0, 1, 0, 1].map(|slot| text(&supervisors[slot].run(&run).stdout).to_owned());
+        let stdout = [0, 1, 0, 1].map(|slot| text(&supervisors[slot].run(&run).stdout).to_owned());
 
-        let has_overlay = said[0].ends_with("\n1\n");
+        let has_overlay = stdout[0].ends_with("\n1\n");
         if confinement != Confinement::Subreaper && !has_overlay {
             muster_testkit::skip("layer", "no overlay can be mounted here");
         }
         assert_eq!(
-            [&said[0], &said[1]],
-            [&said[2], &said[3]],
+            [&stdout[0], &stdout[1]],
+            [&stdout[2], &stdout[3]],
             "{confinement:?}"
         );
-        assert_eq!(said[0] == said[1], has_overlay, "{confinement:?}: {said:?}");
+        assert_eq!(stdout[0] == stdout[1], has_overlay, "{confinement:?}: {stdout:?}");
         for supervisor in &mut supervisors {
             supervisor.send(&ToSupervisor::DropIdleCopies);
-            // The answer shows that the request was read.
+            // Run a task, to make sure that the supervisor has processed the request.
             supervisor.sh("true");
         }
         for dir in ["trees", "slots/0/trees", "slots/1/trees"] {
-            let left = fs::read_dir(world.root.join(dir)).into_iter().flatten();
-            assert_eq!(left.count(), 0, "{confinement:?}: {dir}");
+            let entries = fs::read_dir(world.root.join(dir)).into_iter().flatten();
+            assert_eq!(entries.count(), 0, "{confinement:?}: {dir}");
         }
         world.close();
     }
@@ -109,29 +111,29 @@ fn only_what_a_task_adds_to_a_directory_counts_against_its_disk() {
     for confinement in all_confinements() {
         let world = World::confined(&format!("trees-disk-{confinement:?}"), confinement);
         let mut supervisor = world.supervisor(0);
-        let mut end_of = |script: &str| {
+        let mut run_script = |script: &str| {
             let mut run = sh(script);
             (run.inputs, run.disk_bytes_max) = (directory(&world, TREE_PADDING), Some(32 << 10));
             supervisor.run(&run).reason
         };
 
-        let small = end_of("for file in data/*/f* data/large; do echo >> $file; done");
-        let moved = end_of("mv data/large large; mv data moved");
-        let large = end_of("head -c 100000 /dev/urandom >> data/a/f0");
+        let after_small_writes = run_script("for file in data/*/f* data/large; do echo >> $file; done");
+        let after_move = run_script("mv data/large large; mv data moved");
+        let after_large_write = run_script("head -c 100000 /dev/urandom >> data/a/f0");
 
         assert_eq!(
-            [small, moved],
+            [after_small_writes, after_move],
             [ExitReason::Exited(0), ExitReason::Exited(0)],
             "{confinement:?}"
         );
-        let is_disk = matches!(
-            large,
+        let exceeds_disk_quota = matches!(
+            after_large_write,
             ExitReason::Exhausted {
                 resource: Resource::Disk,
                 ..
             }
         );
-        assert!(is_disk, "{confinement:?}: {large:?}");
+        assert!(exceeds_disk_quota, "{confinement:?}: {after_large_write:?}");
         world.close();
     }
 }
@@ -153,9 +155,9 @@ fn known_contents_with_another_time_are_placed_beside_a_directory() {
                 ..world.input("sample", &"ACGT".repeat(500_000))
             });
 
-            let said = text(&supervisor.run(&run).stdout).to_owned();
+            let stdout = text(&supervisor.run(&run).stdout).to_owned();
 
-            assert_eq!(said, format!("2000000 {seconds}\n"), "{confinement:?}");
+            assert_eq!(stdout, format!("2000000 {seconds}\n"), "{confinement:?}");
         }
         world.close();
     }
@@ -167,30 +169,30 @@ fn directory(world: &World, padding: usize) -> Vec<InputFile> {
         mode,
         modified_ns: 1_500_000_000_123_456_789,
     };
-    let mut packed = ArchiveWriter::new(Vec::new());
+    let mut tar_data = ArchiveWriter::new(Vec::new());
     for name in ["./", "a", "b"] {
-        let added = packed.add_directory(name.as_bytes(), attributes(0o750));
-        added.expect("memory");
+        let result = tar_data.add_directory(name.as_bytes(), attributes(0o750));
+        result.expect("memory");
     }
     for number in 0..8 {
         let name = format!("{}/f{}", ["a", "b"][number / 4], number % 4);
         let contents = name.repeat(3_000);
         let bytes = contents.len() as u64;
-        let added = packed.add_file(
+        let result = tar_data.add_file(
             name.as_bytes(),
             attributes(0o644),
             bytes,
             contents.as_bytes(),
         );
-        added.expect("memory");
+        result.expect("memory");
     }
-    (packed.add_link(b"link", b"a/f0", attributes(0o777))).expect("memory");
-    let packed = [packed.finish().expect("memory"), vec![0; padding]].concat();
+    (tar_data.add_link(b"link", b"a/f0", attributes(0o777))).expect("memory");
+    let tar_data = [tar_data.finish().expect("memory"), vec![0; padding]].concat();
     let large = InputFile {
         kind: InputKind::File(attributes(0o640)),
         ..world.input("data/large", &"0123456789".repeat(110_000))
     };
-    vec![large, archive(world, "data", &packed)]
+    vec![large, archive(world, "data", &tar_data)]
 }
 
 const TREE_PADDING: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! Tests of archives as inputs, including hostile ones.
+//! Tests for unpacking input archives, including malicious ones.
 
 use std::io::Cursor;
 
@@ -8,7 +8,7 @@ use tar::{Builder, EntryType, Header};
 
 use super::*;
 
-/// An archive that is built entry by entry without any checks.
+/// Builds a tar archive without validating its entries.
 struct Pack(Builder<Vec<u8>>);
 
 impl Pack {
@@ -80,7 +80,7 @@ fn an_archive_is_unpacked_into_its_directory() {
         .done();
     let script =
         "dir/bin/tool; dir/bin/also; dir/deep/up; cat dir/deep/er/data dir/twin; cat dir/own";
-    let wanted = "tool\ntool\ntool\nnewerdataown";
+    let expected = "tool\ntool\ntool\nnewerdataown";
     for contents in [contents.clone(), gzipped(&contents)] {
         let mut run = sh(script);
         run.inputs = vec![
@@ -94,7 +94,7 @@ fn an_archive_is_unpacked_into_its_directory() {
             "{}",
             text(&finished.stderr)
         );
-        assert_eq!(text(&finished.stdout), wanted);
+        assert_eq!(text(&finished.stdout), expected);
     }
     assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();
@@ -114,19 +114,19 @@ fn a_hostile_archive_is_refused_and_changes_nothing_outside() {
     let cases = cases
         .into_iter()
         .flat_map(|(fault, cases)| cases.into_iter().map(move |case| (fault, case)));
-    for (fault, (what, contents)) in cases {
+    for (fault, (description, contents)) in cases {
         let mut run = sh("true");
         run.inputs = vec![archive(&world, "dir", &contents)];
         let reason = supervisor.run(&run).reason;
         let name = rel("dir");
-        assert_eq!(reason, ExitReason::BadArchive { name, fault }, "{what}");
+        assert_eq!(reason, ExitReason::BadArchive { name, fault }, "{description}");
         assert_eq!(
             supervisor.sh("ls -A").stdout,
             CapturedStream::default(),
-            "{what}"
+            "{description}"
         );
         let protected = fs::read_to_string(world.root.join("protected"));
-        assert_eq!(protected.expect("it is there"), "protected", "{what}");
+        assert_eq!(protected.expect("it is there"), "protected", "{description}");
     }
     world.close();
 }
@@ -138,15 +138,15 @@ fn links_may_lead_out_and_nothing_is_written_through_them() {
     let outside = world.root.join("o");
     fs::create_dir_all(outside.join("sub")).expect("directories");
     fs::write(outside.join("file"), "protected").expect("a file");
-    let describe = || {
+    let list_outside = || {
         let mut find = Command::new("find");
         find.arg(&outside)
             .args(["-printf", "%p %m %n %s %T@ %C@\n"]);
         String::from_utf8(find.output().expect("find").stdout).expect("text")
     };
-    let before = describe();
-    for (is_software, up) in [(false, "../../../.."), (true, "../..")] {
-        let target = format!("{up}/o");
+    let before = list_outside();
+    for (is_software, path_to_root) in [(false, "../../../.."), (true, "../..")] {
+        let target = format!("{path_to_root}/o");
         let links = || {
             Pack::new()
                 .symlink("sh", "/bin/sh")
@@ -155,16 +155,16 @@ fn links_may_lead_out_and_nothing_is_written_through_them() {
         };
         let directory = |pack: Pack, name| pack.raw(name, EntryType::Directory, "", b"");
         let hard_link = |target| links().raw("h", EntryType::Link, target, b"");
-        let refused = Some(ArchiveFault::LeadsOut);
+        let escape_fault = Some(ArchiveFault::LeadsOut);
         let cases = [
             (links(), None),
             (links().file("f", "replaces the link"), None),
             (hard_link("f").file("h", "replaces the link"), None),
-            (links().file("d/file", "x"), refused),
-            (links().symlink("d/new", "x"), refused),
-            (directory(links(), "d/"), refused),
-            (directory(links(), "d/sub/"), refused),
-            (hard_link("d/file"), refused),
+            (links().file("d/file", "x"), escape_fault),
+            (links().symlink("d/new", "x"), escape_fault),
+            (directory(links(), "d/"), escape_fault),
+            (directory(links(), "d/sub/"), escape_fault),
+            (hard_link("d/file"), escape_fault),
             (
                 directory(links(), "x/").symlink("x", &target),
                 Some(ArchiveFault::Malformed),
@@ -192,7 +192,7 @@ fn links_may_lead_out_and_nothing_is_written_through_them() {
                 expected,
                 "{is_software} {number}"
             );
-            assert_eq!(describe(), before, "{is_software} {number}");
+            assert_eq!(list_outside(), before, "{is_software} {number}");
         }
     }
     let link = archive(
@@ -200,20 +200,20 @@ fn links_may_lead_out_and_nothing_is_written_through_them() {
         "e",
         &Pack::new().symlink("d", "../../../../o").done(),
     );
-    let later = Pack::new().file("file", "x").done();
-    for input in [archive(&world, "e/d", &later), world.input("e/d/file", "x")] {
+    let second_archive = Pack::new().file("file", "x").done();
+    for input in [archive(&world, "e/d", &second_archive), world.input("e/d/file", "x")] {
         let mut run = sh("true");
         run.inputs = vec![link.clone(), input];
         assert!(matches!(
             supervisor.run(&run).reason,
             ExitReason::BadArchive { .. }
         ));
-        assert_eq!(describe(), before);
+        assert_eq!(list_outside(), before);
     }
     world.close();
 }
 
-/// Names that lead out of the directory.
+/// Archives whose entry names escape from the target directory or cannot be resolved in it.
 fn names_out() -> Vec<(&'static str, Vec<u8>)> {
     let long = "x/".repeat(3_000);
     vec![
@@ -244,7 +244,7 @@ fn names_out() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Hard links that lead out of the directory, and names that lead through links.
+/// Archives with hard links out of the target directory, or with paths through symbolic links.
 fn links_out() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         (
@@ -279,7 +279,7 @@ fn links_out() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Entries that are neither complete files nor directories nor links.
+/// Archives with unsupported entries, such as devices and sparse files.
 fn irregular() -> Vec<(&'static str, Vec<u8>)> {
     let device = |kind| Pack::new().raw("dev", kind, "", b"").done();
     vec![
@@ -299,7 +299,7 @@ fn irregular() -> Vec<(&'static str, Vec<u8>)> {
 
 /// Data that is not an archive, or is inconsistent.
 fn malformed() -> Vec<(&'static str, Vec<u8>)> {
-    let good = Pack::new().file("a", "a").done();
+    let valid_archive = Pack::new().file("a", "a").done();
     vec![
         (
             "hard-links nothing",
@@ -312,11 +312,11 @@ fn malformed() -> Vec<(&'static str, Vec<u8>)> {
                 .file("a", "x")
                 .done(),
         ),
-        ("cut short", good[..600].to_vec()),
-        ("cut within", good[..513].to_vec()),
+        ("cut short", valid_archive[..600].to_vec()),
+        ("cut within", valid_archive[..513].to_vec()),
         ("noise", vec![0xa5; 4_096]),
         ("gzipped noise", gzipped(&[0xa5; 4_096])),
-        ("gzip cut short", gzipped(&good)[..20].to_vec()),
+        ("gzip cut short", gzipped(&valid_archive)[..20].to_vec()),
         (
             "a file where a directory is",
             Pack::new().file("d/f", "x").file("d", "x").done(),
@@ -332,29 +332,30 @@ fn an_archive_counts_against_the_limit_of_files_and_not_against_that_of_the_disk
         .raw("zeros", EntryType::Regular, "", &vec![0; 8 << 20])
         .done();
     let many = (0..600).fold(Pack::new(), |pack, n| pack.file(&format!("f{n}"), ""));
-    let mut liar = Header::new_gnu();
-    liar.as_mut_bytes()[..3].copy_from_slice(b"lie");
-    liar.set_entry_type(EntryType::Regular);
-    liar.set_size(u64::MAX >> 1);
-    liar.set_mode(0o644);
-    liar.set_cksum();
-    let mut end_with = |contents: &[u8]| {
+    let mut false_size = Header::new_gnu();
+    false_size.as_mut_bytes()[..3].copy_from_slice(b"lie");
+    false_size.set_entry_type(EntryType::Regular);
+    false_size.set_size(u64::MAX >> 1);
+    false_size.set_mode(0o644);
+    false_size.set_cksum();
+    let mut run_with_archive = |contents: &[u8]| {
         let mut run = sh("true");
         run.disk_bytes_max = Some(1 << 20);
         run.files_max = 500;
         run.inputs = vec![archive(&world, "dir", contents)];
         supervisor.run(&run).reason
     };
-    assert_eq!(end_with(&gzipped(&large)), ExitReason::Exited(0));
-    let (many, liar) = (end_with(&many.done()), end_with(liar.as_bytes()));
+    assert_eq!(run_with_archive(&gzipped(&large)), ExitReason::Exited(0));
+    let (many, false_size) = (run_with_archive(&many.done()), run_with_archive(false_size.as_bytes()));
     let resource = Resource::Files;
     assert!(matches!(many, ExitReason::Exhausted { resource: found, .. } if found == resource));
-    assert!(matches!(liar, ExitReason::BadArchive { .. }), "{liar:?}");
+    assert!(matches!(false_size, ExitReason::BadArchive { .. }), "{false_size:?}");
     assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();
 }
 
-/// X5: corrupt contents are detected before the task runs, and are removed from the store.
+/// A corrupt archive is detected before the task runs, and is removed from the store (guarantee
+/// X5).
 #[test]
 fn a_corrupt_archive_is_detected() {
     let world = World::new("unpack-rot");

@@ -1,5 +1,6 @@
-//! Tests of tasks that modify their inputs: the stored files stay intact or the damage is detected,
-//! and the next task gets intact inputs.
+//! Tests with tasks that tamper with their inputs, `in` and `large`. The stored files must stay
+//! intact or the damage must be detected, so that the next task gets intact inputs. `$PROTECTED` is
+//! a directory outside the sandbox that must not change.
 
 use super::Needs::Root;
 use super::*;
@@ -79,7 +80,8 @@ fn touched() -> Vec<Case> {
     ]
 }
 
-/// Changes that tasks of root may make to their private copies.
+/// Cases in which a root task tampers with `../copies`, where the slot caches private copies of
+/// large inputs.
 fn copies() -> Vec<Case> {
     vec![
         case("input/copies-removed", "rm -r ../copies", &[]).needs(Root),
@@ -124,21 +126,21 @@ fn copies() -> Vec<Case> {
 
 #[test]
 fn no_task_writes_to_the_private_copy_of_another() {
-    let mut cage = Cage::new("lent");
-    let borrow = |cage: &mut Cage| {
-        let mut run = cage.run("cat large", &[]);
+    let mut fixture = Cage::new("lent");
+    let assert_input_is_intact = |fixture: &mut Cage| {
+        let mut run = fixture.run("cat large", &[]);
         for input in &mut run.inputs {
             input.kind = InputKind::File(FileAttributes {
                 mode: 0o644,
                 modified_ns: 1_000_000_000,
             });
         }
-        let finished = cage.supervisor.run(&run);
-        let read = finished.stdout.file.expect("a long stream is kept");
-        assert!(cage.world.contents(read) == large().as_bytes());
+        let finished = fixture.supervisor.run(&run);
+        let stdout_digest = finished.stdout.file.expect("a long stream is kept");
+        assert!(fixture.world.contents(stdout_digest) == large().as_bytes());
     };
-    borrow(&mut cage);
-    for (what, script) in [
+    assert_input_is_intact(&mut fixture);
+    for (description, script) in [
         (
             "a write",
             "for f in ../copies/*; do echo bad | dd of=$f conv=notrunc; done",
@@ -152,34 +154,34 @@ fn no_task_writes_to_the_private_copy_of_another() {
             "for f in ../copies/*; do rm $f; ln -s $PROTECTED/precious $f; done",
         ),
     ] {
-        // This run has no private copy itself.
-        let mut run = cage.run(script, &[]);
+        // Tamper from a run without inputs, so that the cached copy is idle while it is changed.
+        let mut run = fixture.run(script, &[]);
         run.inputs.clear();
         assert_eq!(
-            cage.supervisor.run(&run).reason,
+            fixture.supervisor.run(&run).reason,
             ExitReason::Exited(0),
-            "{what}"
+            "{description}"
         );
-        borrow(&mut cage);
-        cage.assert_intact_after(what, &[]);
+        assert_input_is_intact(&mut fixture);
+        fixture.assert_intact_after(description, &[]);
     }
-    cage.close();
+    fixture.close();
 }
 
 #[test]
 fn inputs_with_conflicting_paths_are_not_staged() {
-    let mut cage = Cage::new("clash");
-    for (names, clash) in [
+    let mut fixture = Cage::new("clash");
+    for (names, conflicting_name) in [
         (["a", "a/b"], "a/b"),
         (["a/b", "a"], "a"),
         (["a", "a"], "a"),
     ] {
-        let mut run = cage.run("true", &[]);
-        run.inputs = names.map(|name| cage.world.input(name, SMALL)).into();
-        let finished = cage.supervisor.run(&run);
-        let is_named = matches!(&finished.reason, ExitReason::StagingFailed { name, .. } if *name == rel(clash));
-        assert!(is_named, "{names:?}: {finished:?}");
-        cage.assert_intact_after(clash, &[]);
+        let mut run = fixture.run("true", &[]);
+        run.inputs = names.map(|name| fixture.world.input(name, SMALL)).into();
+        let finished = fixture.supervisor.run(&run);
+        let reports_conflict = matches!(&finished.reason, ExitReason::StagingFailed { name, .. } if *name == rel(conflicting_name));
+        assert!(reports_conflict, "{names:?}: {finished:?}");
+        fixture.assert_intact_after(conflicting_name, &[]);
     }
-    cage.close();
+    fixture.close();
 }

@@ -1,5 +1,4 @@
-//! Tests of malicious file names, which must be rejected during decoding or stay inside the
-//! sandbox.
+//! Tests that malicious file names are either rejected during decoding or stay inside the sandbox.
 
 use muster_proto::InvalidPath;
 use muster_proto::limits::{PART_BYTES_MAX, PATH_BYTES_MAX};
@@ -8,9 +7,9 @@ use super::*;
 
 #[test]
 fn a_hostile_name_is_refused_or_stays_inside() {
-    let mut cage = Cage::new("name");
-    let refused = refused();
-    for (case, name, reason) in &refused {
+    let mut fixture = Cage::new("name");
+    let rejected = refused();
+    for (case, name, reason) in &rejected {
         assert_eq!(RelPath::new(name), Err(*reason), "{case}");
         let output = postcard::to_stdvec(&(name, OutputNeed::Required)).expect("bytes");
         assert!(
@@ -30,20 +29,20 @@ fn a_hostile_name_is_refused_or_stays_inside() {
             "{case}"
         );
     }
-    let odd = postcard::to_stdvec(&(&b"a\xff\xfe"[..], OutputNeed::Required)).expect("bytes");
+    let non_utf8_output = postcard::to_stdvec(&(&b"a\xff\xfe"[..], OutputNeed::Required)).expect("bytes");
     assert!(
-        postcard::from_bytes::<OutputFile>(&odd).is_err(),
+        postcard::from_bytes::<OutputFile>(&non_utf8_output).is_err(),
         "{NOT_TEXT}"
     );
     let long_part = "x".repeat(PART_BYTES_MAX);
-    let inside = inside(&long_part);
-    for &(case, name) in &inside {
-        let mut run = cage.run(
+    let accepted = inside(&long_part);
+    for &(case, name) in &accepted {
+        let mut run = fixture.run(
             "[ \"$(find . -type f | wc -l)\" = 1 ] && find . -type f -exec touch {} +",
             &[name],
         );
-        run.inputs = vec![cage.world.input(name, "contents")];
-        let finished = cage.supervisor.run(&run);
+        run.inputs = vec![fixture.world.input(name, "contents")];
+        let finished = fixture.supervisor.run(&run);
         assert_eq!(
             finished.reason,
             ExitReason::Exited(0),
@@ -58,12 +57,12 @@ fn a_hostile_name_is_refused_or_stays_inside() {
             (name, run.inputs[0].file),
             "{case}"
         );
-        cage.assert_intact_after(case, &[]);
+        fixture.assert_intact_after(case, &[]);
     }
-    cage.close();
-    let refused = refused.iter().map(|(case, ..)| *case);
-    let inside = inside.iter().map(|(case, _)| *case);
-    assert_listed("name", refused.chain([NOT_TEXT]).chain(inside));
+    fixture.close();
+    let rejected = rejected.iter().map(|(case, ..)| *case);
+    let accepted = accepted.iter().map(|(case, _)| *case);
+    assert_listed("name", rejected.chain([NOT_TEXT]).chain(accepted));
 }
 
 const NOT_TEXT: &str = "name/not-text";

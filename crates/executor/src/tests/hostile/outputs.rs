@@ -1,4 +1,6 @@
-//! Tests of tasks that leave a malicious directory entry where an output is expected.
+//! Tests with tasks that leave a malicious directory entry where an output is expected. Each case
+//! has a name, a script and a list of declared outputs. `$PROTECTED` is a directory outside the
+//! sandbox that must not change. A script exits with status 77 to skip its case.
 
 use super::MissingReason::{Absent, BadName, Link, SpecialFile, Unreadable};
 use super::Needs::{Mounts, OrdinaryUser, Root};

@@ -1,5 +1,6 @@
-//! Files that change while they are collected or removed. No process of a task is alive then, so
-//! the tests change them from outside.
+//! Tests for files that change while they are being collected or removed. A task's processes are
+//! dead by then, so the tests make the changes from another thread. A directory outside the
+//! sandbox, the protected tree, must stay untouched.
 
 use std::os::fd::AsFd;
 use std::os::unix::fs::symlink;
@@ -14,7 +15,7 @@ use super::super::super::remove_tree;
 use super::super::super::staged_files::StagedFiles;
 use super::*;
 
-/// A change that is repeated in a directory. It also gets the protected tree.
+/// A modification that runs in a loop. Its arguments are the sandbox and the protected tree.
 type Change = fn(&Path, &Path);
 
 #[test]
@@ -57,7 +58,7 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
     for (case, output, change, expected_reasons) in cases {
         let dir = root.join("box");
         fs::create_dir(&dir).expect("a directory");
-        let seen = collect_while(
+        let observed = collect_while(
             &store,
             &dir,
             protected.path(),
@@ -66,14 +67,14 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
             expected_reasons,
         );
         assert_eq!(
-            seen,
+            observed,
             [true, true],
             "{case}: both were met, files and what is none"
         );
         protected.assert_untouched(case);
         remove_tree::remove_tree(&dir).expect("removed");
     }
-    let swept = [
+    let removal_cases = [
         sweep_races(&root, &protected, "race/swept-while-filled", fill),
         sweep_races(
             &root,
@@ -83,12 +84,12 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
         ),
     ];
     let cases = cases.iter().map(|(case, ..)| *case);
-    assert_listed("race", cases.chain(swept));
+    assert_listed("race", cases.chain(removal_cases));
     remove_tree::remove_tree(&root).expect("removed");
 }
 
-/// Collects `output` from `dir` until it was found both as a file and as something else. Returns which of the two
-/// occurred.
+/// Collects `output` repeatedly while `change` runs. Returns whether it was ever collected as a
+/// file, and whether it was ever missing for one of `expected_reasons`.
 fn collect_while(
     store: &ContentStore,
     dir: &Path,
@@ -98,8 +99,8 @@ fn collect_while(
     expected_reasons: &[MissingReason],
 ) -> [bool; 2] {
     let run = outputs(sh("true"), &[output]);
-    let opened = fs::File::open(dir).expect("a directory");
-    let mut seen = [false; 2];
+    let dir_file = fs::File::open(dir).expect("a directory");
+    let mut observed = [false; 2];
     beside(
         || change(dir, protected),
         || {
@@ -107,9 +108,9 @@ fn collect_while(
                 let staged = StagedFiles::default();
                 let sources = OutputSources {
                     store,
-                    work: opened.as_fd(),
+                    work: dir_file.as_fd(),
                     is_empty: false,
-                    slot: opened.as_fd(),
+                    slot: dir_file.as_fd(),
                     staged: &staged,
                     umask: Mode::empty(),
                 };
@@ -117,10 +118,10 @@ fn collect_while(
                     Ok(collected) => {
                         for output in &collected.outputs {
                             assert_is_own(store, output.file.digest);
-                            seen[0] = true;
+                            observed[0] = true;
                         }
                         for missing in collected.missing {
-                            seen[1] |= expected_reasons.contains(&missing.reason);
+                            observed[1] |= expected_reasons.contains(&missing.reason);
                             let is_allowed = expected_reasons.contains(&missing.reason)
                                 || missing.reason == MissingReason::Absent;
                             assert!(is_allowed, "{missing:?}");
@@ -128,21 +129,21 @@ fn collect_while(
                     }
                     // The entry was changed between two checks.
                     Err(ExitReason::CollectingFailed { .. }) => {
-                        seen[1] |= expected_reasons.is_empty()
+                        observed[1] |= expected_reasons.is_empty()
                     }
                     Err(reason) => panic!("{reason:?}"),
                 }
-                if seen == [true, true] {
+                if observed == [true, true] {
                     break;
                 }
             }
         },
     );
-    seen
+    observed
 }
 
-/// Checks contents in the store: they were written by a [`Change`] completely, or the store detects that they do not
-/// match their digest.
+/// Asserts that a stored output contains only data written by a [`Change`], and that the store
+/// drops it if it does not match its digest.
 fn assert_is_own(store: &ContentStore, digest: Digest) {
     match store.open_object(digest) {
         Ok(mut file) => {
@@ -167,17 +168,18 @@ fn sweep_races(
 ) -> &'static str {
     let dir = root.join("box");
     fs::create_dir(&dir).expect("a directory");
-    let opened = fs::File::open(&dir).expect("a directory");
+    let dir_file = fs::File::open(&dir).expect("a directory");
     beside(
         || change(&dir, protected.path()),
         || {
             for _ in 0..300 {
-                // The writer may be faster than the removal, which must return nevertheless.
-                let _ = remove_tree::remove_contents(opened.as_fd());
+                // Ignore errors, because the writer may outpace the removal. The call only has to
+                // return.
+                let _ = remove_tree::remove_contents(dir_file.as_fd());
             }
         },
     );
-    remove_tree::remove_contents(opened.as_fd()).expect("empty");
+    remove_tree::remove_contents(dir_file.as_fd()).expect("empty");
     assert_eq!(
         fs::read_dir(&dir).expect("a directory").count(),
         0,
@@ -188,17 +190,17 @@ fn sweep_races(
     case
 }
 
-/// Runs `work` while `change` is repeated.
+/// Runs `work` while another thread calls `change` in a loop.
 fn beside(change: impl Fn() + Sync, work: impl FnOnce()) {
-    let is_over = AtomicBool::new(false);
+    let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            while !is_over.load(Ordering::Relaxed) {
+            while !is_done.load(Ordering::Relaxed) {
                 change();
             }
         });
         work();
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
     });
 }
 
@@ -237,11 +239,11 @@ fn link_for_directory(dir: &Path, protected: &Path) {
 
 fn file_that_grows(dir: &Path, _: &Path) {
     use std::fs::File;
-    let options = File::options()
+    let open_result = File::options()
         .append(true)
         .create(true)
         .open(dir.join("out"));
-    if let Ok(mut file) = options {
+    if let Ok(mut file) = open_result {
         let _ = file.write_all(MINE.as_bytes());
     }
 }
@@ -257,5 +259,5 @@ fn fill(dir: &Path, protected: &Path) {
 /// The contents of the files in these tests, possibly repeated.
 const MINE: &str = "mine\n";
 
-/// A limit on attempts, far above what is needed.
+/// The maximum number of collection attempts, far more than a test normally needs.
 const ROUNDS_MAX: u32 = 200_000;

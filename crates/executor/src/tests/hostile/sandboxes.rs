@@ -1,4 +1,6 @@
-//! Tasks that change the directory they run in, or leave entries in it that are hard to remove.
+//! Tests with tasks that tamper with their sandbox (`box` in the slot's directory), or leave
+//! entries in it that are hard to remove. `$PROTECTED` is a directory outside the sandbox that
+//! cleanup must not change. A script exits with status 77 to skip its case.
 
 use super::Needs::{Mounts, Root};
 use super::*;
@@ -12,7 +14,7 @@ fn every_task_starts_in_an_empty_sandbox() {
     try_all("sandbox", &cases);
 }
 
-/// Entries that tasks of an earlier worker left in a state directory, in which the next worker starts.
+/// Each script creates leftovers in the state directory before the worker starts.
 #[test]
 fn a_worker_starts_whatever_an_earlier_one_has_left() {
     let cases = [
@@ -47,14 +49,14 @@ fn a_worker_starts_whatever_an_earlier_one_has_left() {
         let world = World::at(root, Confinement::MountNamespace);
         let supervisor = world.supervisor(0);
         let inputs = world.hostile_inputs();
-        let mut cage = Cage {
+        let mut fixture = Cage {
             world,
             protected,
             supervisor,
             inputs,
         };
-        cage.assert_intact_after(case, &[]);
-        cage.close();
+        fixture.assert_intact_after(case, &[]);
+        fixture.close();
     }
     assert_listed("start", cases.map(|(case, _)| case));
 }

@@ -1,4 +1,6 @@
-//! Tasks that change the files behind their standard streams. The next task gets new streams.
+//! Tests with tasks that tamper with `../out` and `../err`, the files that capture their standard
+//! streams. The next task must get fresh streams, and the directory `$PROTECTED` must not change. A
+//! script exits with status 77 to skip its case.
 
 use super::Needs::Root;
 use super::*;
@@ -6,19 +8,19 @@ use super::*;
 #[test]
 fn a_stream_is_captured_even_if_its_file_is_removed() {
     let cases: Vec<Case> = replaced().into_iter().chain(changed()).collect();
-    let mut cage = Cage::new("stream");
+    let mut fixture = Cage::new("stream");
     for case in &cases {
-        cage.attempt(case);
-        let kept = cage.world.root.join("slots/kept");
-        if let Ok(kept) = fs::read_to_string(kept) {
+        fixture.attempt(case);
+        let linked_stream = fixture.world.root.join("slots/kept");
+        if let Ok(linked_stream) = fs::read_to_string(linked_stream) {
             assert!(
-                !kept.contains("abcdef"),
+                !linked_stream.contains("abcdef"),
                 "{}: nothing of the next task",
                 case.name
             );
         }
     }
-    cage.close();
+    fixture.close();
     assert_listed("stream", cases.iter().map(|case| case.name));
 }
 
@@ -100,20 +102,20 @@ fn changed() -> Vec<Case> {
 
 #[test]
 fn a_long_stream_is_stored_even_if_its_name_is_taken() {
-    let mut cage = Cage::new("long-stream");
-    let whole: String = (1..=10_000).map(|n| format!("{n}\n")).collect();
-    for turn in [
+    let mut fixture = Cage::new("long-stream");
+    let expected: String = (1..=10_000).map(|n| format!("{n}\n")).collect();
+    for replace_command in [
         "ln -s $PROTECTED/precious",
         "mkdir",
         "mkfifo",
         "ln $PROTECTED/precious",
         "touch",
     ] {
-        let run = cage.run(&format!("rm ../out; {turn} ../out; seq 10000"), &[]);
-        let finished = cage.supervisor.run(&run);
-        let kept = finished.stdout.file.expect("kept");
-        assert!(cage.world.contents(kept) == whole.as_bytes(), "{turn}");
-        cage.assert_intact_after(turn, &[]);
+        let run = fixture.run(&format!("rm ../out; {replace_command} ../out; seq 10000"), &[]);
+        let finished = fixture.supervisor.run(&run);
+        let stdout_digest = finished.stdout.file.expect("kept");
+        assert!(fixture.world.contents(stdout_digest) == expected.as_bytes(), "{replace_command}");
+        fixture.assert_intact_after(replace_command, &[]);
     }
-    cage.close();
+    fixture.close();
 }
