@@ -16,7 +16,7 @@ impl<W: Write> ArchiveWriter<W> {
         Self(Builder::new(out))
     }
 
-    /// Adds a file of `bytes` bytes.
+    /// Adds a regular file. `bytes` is its length.
     ///
     /// # Errors
     /// Fails if the file is shorter than stated, or the archive cannot be written.
@@ -68,7 +68,8 @@ impl<W: Write> ArchiveWriter<W> {
         self.0.into_inner()
     }
 
-    /// Writes the attributes that do not fit into the header, and returns the header.
+    /// Returns a new entry's header. First writes a PAX extension if the modification time does not
+    /// fit into the header.
     fn begin(&mut self, kind: EntryType, attributes: FileAttributes) -> io::Result<Header> {
         let (seconds, nanoseconds) = (
             attributes.modified_ns.div_euclid(NANOSECONDS),
@@ -78,10 +79,10 @@ impl<W: Write> ArchiveWriter<W> {
             // PAX writes a time before 1970 as a sign and an absolute value.
             let time = match attributes.modified_ns {
                 0.. => format!("{seconds}.{nanoseconds:09}"),
-                before => format!(
+                negative_ns => format!(
                     "-{}.{:09}",
-                    before.unsigned_abs() / NANOSECONDS.unsigned_abs(),
-                    before.unsigned_abs() % NANOSECONDS.unsigned_abs()
+                    negative_ns.unsigned_abs() / NANOSECONDS.unsigned_abs(),
+                    negative_ns.unsigned_abs() % NANOSECONDS.unsigned_abs()
                 ),
             };
             self.0.append_pax_extensions([("mtime", time.as_bytes())])?;
@@ -95,7 +96,8 @@ impl<W: Write> ArchiveWriter<W> {
     }
 }
 
-/// Parses seconds since 1970 with a fraction into nanoseconds. `None` if they are malformed.
+/// Parses a PAX timestamp, such as `1500000000.25`, into nanoseconds since 1970. Returns `None` if
+/// it is malformed.
 pub fn parse_time(text: &[u8]) -> Option<i64> {
     let text = str::from_utf8(text).ok()?;
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));

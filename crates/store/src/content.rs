@@ -1,15 +1,18 @@
 //! The content store: files named by the digest of their bytes. In this crate, "object" and
-//! "contents" both mean such a stored file.
+//! "contents" both mean a stored file. The store's directory contains:
 //!
-//! - `segment-N`: many small contents, which only the store's owner writes; see `small_files`.
-//! - `objects/a/<digest>`: a separate file, read-only.
+//! - `segment-N`: many small objects in one file, written only by the process that owns the store;
+//!   see `small_files`.
+//! - `objects/a/<digest>`: an object in its own read-only file, called a separate file.
 //! - `objects-x/a/<digest>`: an executable variant of the file.
 //! - `tmp/`: files that are being written.
 //! - `partial/`: files that are arriving in parts.
 //! - `proofs/a/<digest>`: the hashes that verify the parts of a large file.
 //!
 //! An object appears only when it is complete and verified, so several processes (a worker and its
-//! slot supervisors) can share a store without locking.
+//! slot supervisors) can share a store without locking. A verified file gets a *seal*, a mark in
+//! its metadata that any write invalidates, so that it need not be hashed again. A *stamp* is a
+//! snapshot of a file's metadata, used to detect changes.
 //!
 //! A file that also exists elsewhere is not synced, so a power cut may truncate it.
 //! [`ContentStore::verify`] detects this. If the store holds the only copy, the file is synced
@@ -93,15 +96,16 @@ pub struct ContentStore {
     small_files: SmallFiles,
     separate_files: Mutex<small_files::SeparateFiles>,
     slot_files: Mutex<slot_files::SlotFiles>,
-    /// The contents for which an [`Upload`] is open.
+    /// The digests for which an [`Upload`] is open.
     uploads: Mutex<BTreeSet<Digest>>,
     /// Whether the file that reserves disk space for the journal exists.
     has_reserve: Mutex<bool>,
     full_disk: FullDiskTime,
     corrupt_found: AtomicU64,
-    /// Bytes reserved for contents that are arriving.
+    /// Disk space reserved for incoming files.
     reserved_bytes: Arc<AtomicU64>,
-    /// Held while the hashes that prove an object are computed, so that concurrent callers compute them once.
+    /// Held while an object's hash tree is computed, so that concurrent callers do not repeat the
+    /// work.
     proof_lock: Mutex<()>,
     /// Whether the file system's timestamps are precise enough to hold a seal.
     can_seal: AtomicBool,
@@ -110,10 +114,11 @@ pub struct ContentStore {
 }
 
 impl ContentStore {
-    /// Opens the store in `dir`, or creates one. Leftovers stay until [`remove_leftovers`](Self::remove_leftovers).
+    /// Opens the store in `dir`, creating it if necessary. Temporary files from earlier processes
+    /// remain until [`remove_leftovers`](Self::remove_leftovers) is called.
     ///
     /// # Errors
-    /// Fails if the directories cannot be created, or are links.
+    /// Fails if the directories cannot be created, or are symbolic links.
     pub fn open(dir: &Path) -> Result<Self, ContentError> {
         let mut builder = fs::DirBuilder::new();
         builder.recursive(true).mode(0o700).create(dir)?;
@@ -143,7 +148,7 @@ impl ContentStore {
             store.partial_dir(),
         ] {
             builder.create(&dir)?;
-            // A link would let this store change files elsewhere.
+            // Reject a symbolic link, which would let the store modify files elsewhere.
             DirFd::open(&dir)?;
         }
         Ok(store)
@@ -178,10 +183,10 @@ impl ContentStore {
 
     /// Returns a stored file's stamp, which changes on a write, or `None` if the file is missing.
     pub fn stamp(&self, digest: Digest, usage: FileUse) -> Option<Stamp> {
-        let found = self.path_for(digest, usage).symlink_metadata().ok();
-        found
+        let metadata = self.path_for(digest, usage).symlink_metadata().ok();
+        metadata
             .filter(fs::Metadata::is_file)
-            .map(|found| Stamp::of(&found))
+            .map(|metadata| Stamp::of(&metadata))
     }
 
     /// Returns whether a stored file's seal proves that it matches `digest`, without reading the
@@ -198,10 +203,10 @@ impl ContentStore {
     /// Fails if the permissions cannot be read or changed.
     pub fn repair_permissions(&self, digest: Digest, usage: FileUse) -> io::Result<()> {
         let path = self.path_for(digest, usage);
-        let found = fs::symlink_metadata(&path)?;
+        let metadata = fs::symlink_metadata(&path)?;
         let owner = rustix::process::geteuid();
-        let is_owner = found.uid() == owner.as_raw();
-        if found.is_file() && (!is_owner || found.mode() & 0o7777 != usage.mode()) {
+        let is_owner = metadata.uid() == owner.as_raw();
+        if metadata.is_file() && (!is_owner || metadata.mode() & 0o7777 != usage.mode()) {
             let opened = self.open_source_for(digest, usage);
             let seal = opened.and_then(|source| attribute_seal(&source.file, digest));
             if seal.is_ok_and(|seal| seal == AttributeSeal::Valid) {
@@ -238,12 +243,13 @@ impl ContentStore {
     /// Starts receiving a file of at most `bytes_max` bytes.
     ///
     /// # Errors
-    /// Fails if no file can be created.
+    /// Fails if the temporary file cannot be created.
     pub fn writer(&self, bytes_max: u64) -> Result<Writer<&ContentStore>, ContentError> {
         Writer::new(self, bytes_max)
     }
 
-    /// Copies the file at `path` into the store and returns its digest and length. A link is followed.
+    /// Copies the file at `path` into the store and returns its digest and length. Follows symbolic
+    /// links.
     ///
     /// # Errors
     /// Returns [`ContentError::NotAFile`] for anything but a regular file, without blocking on a
@@ -252,16 +258,16 @@ impl ContentStore {
         let mut source = SourceFile::open(path, OFlags::NONBLOCK)?;
         let mut writer = self.writer(source.stamp.size)?;
         source.copy_to(&mut writer, &|| ())?;
-        let now = fs::metadata(path).map_err(|_| source.changed_error())?;
-        source.check_unchanged(&now)?;
+        let current_metadata = fs::metadata(path).map_err(|_| source.changed_error())?;
+        source.check_unchanged(&current_metadata)?;
         writer.finish(None)
     }
 
-    /// Copies the file at `path` into the store if its contents have this digest. A link is followed. `on_progress` is called
-    /// from time to time, from any thread.
+    /// Copies the file at `path` into the store, checking that it matches `digest`. Follows
+    /// symbolic links. `on_progress` is called periodically, from any thread.
     ///
     /// # Errors
-    /// Returns [`ContentError::WrongDigest`] if the contents have another digest; see
+    /// Returns [`ContentError::WrongDigest`] on a mismatch. For other errors, see
     /// [`import`](Self::import).
     pub fn import_as(
         &self,
@@ -275,31 +281,32 @@ impl ContentStore {
 
     /// Moves the file at `path` into the store and returns its digest and length.
     ///
-    /// If the file is on another file system, has another name or is locked, it is copied and its name removed. The
-    /// caller guarantees that no process writes to it any more, and that `path` leads through no directory that others
-    /// may change.
+    /// If the file is on another file system, has other hard links or is locked, it is copied and
+    /// then deleted. The caller must ensure that no process writes to it any more, and that nobody
+    /// else can change the directories in `path`.
     ///
     /// # Errors
-    /// Returns [`ContentError::NotAFile`] also for links: an output of a task must be the task's
-    /// own file.
+    /// Returns [`ContentError::NotAFile`] for anything but a regular file. This includes symbolic
+    /// links, because a task's output must be its own file.
     pub fn adopt(&self, path: &Path) -> Result<(Digest, u64), ContentError> {
         let mut source = SourceFile::open(path, OFlags::NONBLOCK | OFlags::NOFOLLOW)?;
         if self.file_system.is_remote() {
-            // The program may have ignored the error of its `close`. A sync reports it once more.
+            // Sync to detect a delayed write error, which the program may have ignored when it
+            // closed the file.
             source.file.sync_data()?;
         }
         if let Some(digest) = self.hold_output(&source)? {
             fs::remove_file(path)?;
             return Ok((digest, source.stamp.size));
         }
-        // NFS refuses to lock a file that is open for reading only. What cannot be locked is copied.
-        let is_alone =
+        // Fall back to copying if locking fails, as it does on NFS for a file opened read-only.
+        let can_move =
             source.file.metadata()?.nlink() == 1 && try_lock(&source.file).unwrap_or(false);
         let temp_path = random_path(&self.temp_dir())?;
-        if is_alone {
-            let hashed = source.hash()?;
+        if can_move {
+            let tree_hash = source.hash()?;
             match fs::rename(path, &temp_path) {
-                Ok(()) => return self.publish_moved(source, temp_path, &hashed),
+                Ok(()) => return self.publish_moved(source, temp_path, &tree_hash),
                 Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
                 Err(error) => return Err(error.into()),
             }
@@ -318,14 +325,14 @@ impl ContentStore {
     /// # Errors
     /// Fails if the directory cannot be changed.
     pub fn remove(&self, digest: Digest) -> Result<bool, ContentError> {
-        let mut was_there = self.remove_small(digest);
+        let mut existed = self.remove_small(digest);
         self.forget_separate(digest);
         for usage in [FileUse::Program, FileUse::Data] {
             let removed = remove(&self.path_for(digest, usage))?;
-            was_there |= removed == Removed::Something;
+            existed |= removed == Removed::Something;
         }
         remove(&self.proof_path(digest))?;
-        Ok(was_there)
+        Ok(existed)
     }
 
     /// Reads a stored file and returns whether it matches its digest. A corrupt file is removed and
@@ -342,7 +349,7 @@ impl ContentStore {
         }
         for usage in [FileUse::Data, FileUse::Program] {
             let path = self.path_for(digest, usage);
-            let found = match SourceFile::open(&path, OFlags::NOFOLLOW | OFlags::NONBLOCK) {
+            let actual_digest = match SourceFile::open(&path, OFlags::NOFOLLOW | OFlags::NONBLOCK) {
                 Ok(mut source) => Some(source.hash_without_check()?.digest),
                 Err(ContentError::Disk(error)) if error.kind() == io::ErrorKind::NotFound => {
                     match usage {
@@ -354,7 +361,7 @@ impl ContentStore {
                 Err(ContentError::NotAFile { .. }) => None,
                 Err(error) => return Err(error),
             };
-            if found != Some(digest) {
+            if actual_digest != Some(digest) {
                 self.corrupt_found.fetch_add(1, Ordering::Relaxed);
                 self.remove(digest)?;
                 return Ok(false);
@@ -368,8 +375,8 @@ impl ContentStore {
         self.corrupt_found.load(Ordering::Relaxed)
     }
 
-    /// Removes the leftovers of interrupted writers of any process, and returns how many there were. Contents that
-    /// arrived in parts stay for a day, so that their transfer can continue.
+    /// Removes the temporary files of interrupted writers, and returns their number. Partially
+    /// received files are kept for a day, so that their transfer can resume.
     ///
     /// # Errors
     /// Fails if the directories cannot be read or changed.
@@ -378,7 +385,8 @@ impl ContentStore {
             + self.remove_old_partials(PARTIAL_AGE_MAX)?)
     }
 
-    /// Copies a file into the store if its contents have this digest. Calls `on_progress` from time to time.
+    /// Copies a file into the store, checking that it matches `digest`. Calls `on_progress`
+    /// periodically.
     ///
     /// The digest verifies the copy, so the source's modification time may change meanwhile, for
     /// example because another process seals the source.
@@ -404,17 +412,18 @@ impl ContentStore {
         &self,
         source: SourceFile,
         temp: PathBuf,
-        hashed: &TreeHash,
+        tree_hash: &TreeHash,
     ) -> Result<(Digest, u64), ContentError> {
-        if let Err(changed) = source.check_unchanged(&fs::symlink_metadata(&temp)?) {
-            // Move the file back for its writer. If that fails, it is removed as a leftover.
+        if let Err(error) = source.check_unchanged(&fs::symlink_metadata(&temp)?) {
+            // Move the file back to where it came from. If that fails, `remove_leftovers` deletes
+            // it later.
             let _ = fs::rename(&temp, &source.path);
-            return Err(changed);
+            return Err(error);
         }
         let size = source.stamp.size;
-        TempFile::from_moved(source.file, temp).publish(self, hashed.digest, FileUse::Data)?;
-        self.store_pairs(hashed);
-        Ok((hashed.digest, size))
+        TempFile::from_moved(source.file, temp).publish(self, tree_hash.digest, FileUse::Data)?;
+        self.store_pairs(tree_hash);
+        Ok((tree_hash.digest, size))
     }
 
     fn path_for(&self, digest: Digest, usage: FileUse) -> PathBuf {
@@ -443,15 +452,15 @@ impl ContentStore {
     }
 }
 
-/// Returns the digest and length of the file at `path`. A link is followed.
+/// Returns the digest and length of the file at `path`. Follows symbolic links.
 ///
 /// # Errors
 /// Returns [`ContentError::NotAFile`] for anything but a regular file, without blocking on a pipe.
 /// Returns [`ContentError::Changed`] if the file was modified while it was read.
 pub(crate) fn hash_file(path: &Path) -> Result<(Digest, u64), ContentError> {
     let mut source = SourceFile::open(path, OFlags::NONBLOCK)?;
-    let hashed = source.hash()?;
-    Ok((hashed.digest, source.stamp.size))
+    let tree_hash = source.hash()?;
+    Ok((tree_hash.digest, source.stamp.size))
 }
 
 /// Returns the digest and length of an open regular file.
@@ -473,7 +482,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// The path of an object in the store at `root`, whether it exists or not.
 fn object_path(root: &Path, usage: FileUse, digest: Digest) -> PathBuf {
     let name = digest.to_string();
-    // Sixteen directories: a small store is created and removed quickly, and file systems index large directories.
+    // Use only sixteen subdirectories, so that a small store is quick to create and remove. File
+    // systems index large directories well enough.
     let dir = root.join(usage.directory());
     dir.join(&name[..1]).join(name)
 }
@@ -509,7 +519,8 @@ impl SourceFile {
         {
             Ok(file) => file,
             Err(error) => {
-                // A link under `NOFOLLOW` or a socket cannot even be opened.
+                // Opening fails for a socket, and for a symbolic link with `NOFOLLOW`. Report both
+                // as `NotAFile`.
                 let is_file =
                     fs::symlink_metadata(path).map_or(true, |metadata| metadata.is_file());
                 let is_link = error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error());
@@ -533,7 +544,7 @@ impl SourceFile {
         })
     }
 
-    /// Copies the bytes that the file had when it was opened.
+    /// Copies the file to `writer`. Fails if the file has changed since it was opened.
     fn copy_to(
         &mut self,
         writer: &mut Writer<&ContentStore>,
@@ -543,40 +554,40 @@ impl SourceFile {
         self.check_unchanged(&self.file.metadata()?)
     }
 
-    /// Copies as many bytes as the file had when it was opened.
+    /// Copies the file to `writer`, checking only its length.
     fn copy_bytes(
         &mut self,
         writer: &mut Writer<&ContentStore>,
         on_progress: OnProgress<'_>,
     ) -> Result<(), ContentError> {
         if parallel_hash::is_worthwhile(self.stamp.size) {
-            let copied = writer.copy_in_parallel(&self.file, self.stamp.size, on_progress);
-            return copied.map_err(|error| self.read_error(error));
+            let result = writer.copy_in_parallel(&self.file, self.stamp.size, on_progress);
+            return result.map_err(|error| self.read_error(error));
         }
         let mut bytes = 0;
-        let copied = self.read(|piece| {
+        let result = self.read(|piece| {
             on_progress();
             bytes += piece.len() as u64;
             writer.write_all(piece)
         });
-        match copied {
+        match result {
             Err(ContentError::TooLong { .. }) => Err(self.changed_error()),
             Ok(()) if bytes != self.stamp.size => Err(self.changed_error()),
-            Ok(()) | Err(_) => copied,
+            Ok(()) | Err(_) => result,
         }
     }
 
-    /// Returns the file's digest and hash pairs. Fails if the file has changed since it was opened.
+    /// Returns the file's digest and hash tree. Fails if the file has changed since it was opened.
     fn hash(&mut self) -> Result<TreeHash, ContentError> {
-        let hashed = self.hash_without_check()?;
+        let tree_hash = self.hash_without_check()?;
         self.check_unchanged(&self.file.metadata()?)?;
-        Ok(hashed)
+        Ok(tree_hash)
     }
 
     fn hash_without_check(&mut self) -> Result<TreeHash, ContentError> {
         if parallel_hash::is_worthwhile(self.stamp.size) {
-            let hashed = parallel_hash::hash(&self.file, self.stamp.size, &|_, _| Ok(()));
-            return hashed.map_err(|error| self.read_error(error));
+            let tree_hash = parallel_hash::hash(&self.file, self.stamp.size, &|_, _| Ok(()));
+            return tree_hash.map_err(|error| self.read_error(error));
         }
         let mut tree_hasher = TreeHasher::new(self.stamp.size);
         self.read(|piece| {
@@ -586,18 +597,19 @@ impl SourceFile {
         Ok(tree_hasher.finish())
     }
 
-    /// Reads the file to its end and passes each piece to `each`.
+    /// Reads the file to its end and passes each piece to `on_piece`.
     fn read(
         &mut self,
-        mut each: impl FnMut(&[u8]) -> Result<(), ContentError>,
+        mut on_piece: impl FnMut(&[u8]) -> Result<(), ContentError>,
     ) -> Result<(), ContentError> {
-        // The length may be wrong, but most files are small and fit.
+        // Size the buffer by the file's length, because most files are small. An outdated length is
+        // harmless.
         let bytes = usize::try_from(self.stamp.size).unwrap_or(BUFFER_BYTES);
         let mut piece = vec![0; bytes.clamp(SMALL_READ_BYTES, BUFFER_BYTES)];
         loop {
             match self.file.read(&mut piece) {
                 Ok(0) => return Ok(()),
-                Ok(count) => each(&piece[..count])?,
+                Ok(count) => on_piece(&piece[..count])?,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.into()),
             }
@@ -614,8 +626,8 @@ impl SourceFile {
 
     /// Maps an unexpected end of file to `Changed`, because the file must have been truncated.
     fn read_error(&self, error: ContentError) -> ContentError {
-        let is_end = |why: &io::Error| why.kind() == io::ErrorKind::UnexpectedEof;
-        if matches!(&error, ContentError::Disk(why) if is_end(why)) {
+        let is_eof = |io_error: &io::Error| io_error.kind() == io::ErrorKind::UnexpectedEof;
+        if matches!(&error, ContentError::Disk(io_error) if is_eof(io_error)) {
             return self.changed_error();
         }
         error
@@ -634,8 +646,8 @@ const PARTIAL_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Read size for large files: enough for BLAKE3 to use its full SIMD width and to amortize system
 /// calls.
 pub const READ_BYTES: usize = 1 << 20;
-/// Bytes of a buffer that is allocated for each file. A larger one would be mapped anew each time,
-/// and its page faults would cost more than the copy.
+/// The maximum size of a per-file buffer. The allocator would map a larger buffer afresh each time,
+/// and the page faults would cost more than the copy.
 pub const BUFFER_BYTES: usize = 64 << 10;
 /// The minimum size of a read buffer.
 const SMALL_READ_BYTES: usize = 4 << 10;

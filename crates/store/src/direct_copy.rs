@@ -1,4 +1,5 @@
-//! Copies a user's file for one task, without hashing it.
+//! Copies a user's input file for a task on the same host, bypassing the content store. Changes are
+//! detected by size and ctime, so the file is not hashed.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
@@ -22,29 +23,29 @@ pub fn copy_input(source: &Path, input: &DirectInput, target: &Path) -> io::Resu
         .read(true)
         .custom_flags(flags)
         .open(source)?;
-    let check = || {
-        let found = source.metadata()?;
-        if found.is_file() && (found.len(), changed_ns(&found)) == (input.bytes, input.changed_ns) {
+    let check_unchanged = || {
+        let metadata = source.metadata()?;
+        if metadata.is_file() && (metadata.len(), changed_ns(&metadata)) == (input.bytes, input.changed_ns) {
             Ok(())
         } else {
             Err(io::Error::from(io::ErrorKind::InvalidData))
         }
     };
-    check()?;
+    check_unchanged()?;
     let copy = File::create_new(target)?;
-    let fill = || {
+    let write_copy = || {
         copy_contents(&source, &copy, input.bytes)?;
-        check()?;
+        check_unchanged()?;
         flush(&copy, Durability::Unsynced)?;
         let mode = u32::from(input.attributes.mode) & 0o777;
         copy.set_permissions(Permissions::from_mode(mode))?;
         let times = times_of(input.attributes.modified_ns);
         Ok(rustix::fs::futimens(&copy, &times)?)
     };
-    fill().inspect_err(|_| drop(fs::remove_file(target)))
+    write_copy().inspect_err(|_| drop(fs::remove_file(target)))
 }
 
-/// Returns the time of the last change of a file's inode, in nanoseconds since 1970.
-pub fn changed_ns(found: &Metadata) -> i64 {
-    (found.ctime().saturating_mul(1_000_000_000)).saturating_add(found.ctime_nsec())
+/// Returns a file's ctime in nanoseconds since 1970.
+pub fn changed_ns(metadata: &Metadata) -> i64 {
+    (metadata.ctime().saturating_mul(1_000_000_000)).saturating_add(metadata.ctime_nsec())
 }

@@ -1,5 +1,5 @@
-//! Opens files relative to a directory's descriptor, without following links and without blocking
-//! on pipes.
+//! Opens files relative to a directory descriptor, without following symbolic links and without
+//! blocking on pipes.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -15,7 +15,7 @@ use rustix::io::Errno;
 pub(crate) struct DirFd(OwnedFd);
 
 impl DirFd {
-    /// Opens the directory at `path`. The last component may not be a link; earlier ones may.
+    /// Opens the directory at `path`. Symbolic links are followed except in the last component.
     ///
     /// # Errors
     /// Returns `NotADirectory` if `path` is a symbolic link or not a directory.
@@ -23,7 +23,7 @@ impl DirFd {
         Ok(Self(openat(CWD, path, DIRECTORY, Mode::empty())?))
     }
 
-    /// Opens the subdirectory `name`, which may not be a link.
+    /// Opens the subdirectory `name`, which must not be a symbolic link.
     ///
     /// # Errors
     /// Returns `NotFound` if the entry is missing, and `NotADirectory` if it is not a directory.
@@ -44,7 +44,7 @@ impl DirFd {
         format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }
 
-    /// Removes the entry `name`, unless it is a directory. A missing entry is no error.
+    /// Unlinks `name`, which must not be a directory. A missing entry is not an error.
     pub fn remove(&self, name: &str) -> io::Result<Removed> {
         match unlinkat(self, name, AtFlags::empty()) {
             Ok(()) => Ok(Removed::Something),
@@ -58,7 +58,7 @@ impl DirFd {
     /// An entry that is not a regular file, or that has other hard links, is replaced by a new file.
     pub fn open_private(&self, name: &str) -> io::Result<File> {
         match statat(self, name, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(found) if is_private(&found) => {}
+            Ok(stat) if is_private(&stat) => {}
             Ok(_) => drop(self.remove(name)?),
             Err(Errno::NOENT) => {}
             Err(error) => return Err(error.into()),
@@ -85,7 +85,7 @@ impl AsFd for DirFd {
     }
 }
 
-/// Flags that open a directory without following a link.
+/// Flags that open a directory without following a symbolic link.
 const DIRECTORY: OFlags = OFlags::PATH
     .union(OFlags::DIRECTORY)
     .union(OFlags::NOFOLLOW)
@@ -98,7 +98,7 @@ pub(crate) enum Removed {
     Nothing,
 }
 
-/// Returns whether `found` describes a regular file without other hard links.
-fn is_private(found: &rustix::fs::Stat) -> bool {
-    FileType::from_raw_mode(found.st_mode) == FileType::RegularFile && found.st_nlink <= 1
+/// Returns whether `stat` describes a regular file without other hard links.
+fn is_private(stat: &rustix::fs::Stat) -> bool {
+    FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile && stat.st_nlink <= 1
 }

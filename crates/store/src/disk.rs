@@ -1,4 +1,4 @@
-//! The system calls that change a journal, one function each.
+//! Wrappers with fault injection around the system calls that modify a journal or a store.
 //!
 //! Tests can make a single call fail, or simulate a crash by failing all calls from some point on.
 
@@ -14,13 +14,14 @@ use rustix::fs::{FallocateFlags, fallocate};
 /// Whether syncs are disabled; see `disable_syncs`.
 static IS_TEMPORARY: AtomicBool = AtomicBool::new(false);
 
-/// Disables all syncing in this process, for files that are only needed by the command that started
-/// it. The files survive a process crash, but not a machine crash.
+/// Disables all syncing in this process. Use this in a temporary daemon whose files are only needed
+/// by the command that started it. The files survive a process crash, but not a machine crash.
 pub fn disable_syncs() {
     IS_TEMPORARY.store(true, Ordering::Relaxed);
 }
 
-/// Creates an empty file that only its owner may read. Replaces an existing entry, even a link.
+/// Creates an empty file that only its owner can access. Replaces an existing file or symbolic
+/// link.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     inject_fault()?;
     match std::fs::remove_file(path) {
@@ -35,13 +36,13 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Writes all of `bytes` at offset `at`.
-pub(crate) fn write_at(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
+/// Writes all of `bytes` at offset `offset`.
+pub(crate) fn write_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     if let Err(fault) = inject_fault() {
-        file.write_all_at(&bytes[..bytes.len() / 2], at)?;
+        file.write_all_at(&bytes[..bytes.len() / 2], offset)?;
         return Err(fault);
     }
-    file.write_all_at(bytes, at)
+    file.write_all_at(bytes, offset)
 }
 
 /// Truncates or extends a file.
@@ -70,7 +71,7 @@ pub(crate) fn sync_all(file: &File) -> io::Result<()> {
     }
 }
 
-/// Starts to write a file's contents to its disk, and does not wait. The next sync reports any error.
+/// Starts writing a file's data to disk without waiting. The next sync reports any error.
 pub(crate) fn start_writeback(file: &File) {
     if !IS_TEMPORARY.load(Ordering::Relaxed) {
         // SAFETY: the call takes no pointer, and `file` keeps the descriptor open.
@@ -88,7 +89,7 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Renames a file. An existing file of the new name is replaced atomically.
+/// Renames a file, atomically replacing `target` if it exists.
 pub(crate) fn rename(source: &Path, target: &Path) -> io::Result<()> {
     inject_fault()?;
     std::fs::rename(source, target)
@@ -116,20 +117,20 @@ pub(crate) fn make_dir(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Preallocates zeroed space from offset `at`, which makes small commits a third faster. If this
+/// Preallocates zeroed space from offset `offset`, which makes small commits a third faster. If this
 /// fails, the file grows as it is written.
-pub(crate) fn reserve(file: &File, at: u64, bytes: u64) {
-    let _ = fallocate(file, FallocateFlags::empty(), at, bytes);
+pub(crate) fn reserve(file: &File, offset: u64, bytes: u64) {
+    let _ = fallocate(file, FallocateFlags::empty(), offset, bytes);
 }
 
-/// Returns a random number, which the authors of payloads cannot guess.
+/// Returns an unpredictable random number.
 pub(crate) fn random_u32() -> io::Result<u32> {
     let mut bytes = [0; 4];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(u32::from_le_bytes(bytes))
 }
 
-/// Returns whether the disk is full, so that freeing space helps.
+/// Returns whether `error` means that the disk or a quota is full.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -165,17 +166,17 @@ pub(crate) mod fault {
         static STEPS: Cell<u32> = const { Cell::new(0) };
     }
 
-    /// Runs `during`, counts its system calls, and fails the calls in `plan` with `errno`.
+    /// Runs `operation`, and makes the wrapped system calls selected by `plan` fail with `errno`.
     ///
-    /// Returns the result of `during` and the number of calls.
+    /// Returns the result of `operation` and the number of calls.
     pub(crate) fn with<T>(
         plan: Plan,
         errno: rustix::io::Errno,
-        during: impl FnOnce() -> T,
+        operation: impl FnOnce() -> T,
     ) -> (T, u32) {
         STEPS.set(0);
         PLAN.set(Some((plan, errno)));
-        let result = during();
+        let result = operation();
         PLAN.set(None);
         (result, STEPS.get())
     }
@@ -184,8 +185,8 @@ pub(crate) mod fault {
         let step = STEPS.get();
         STEPS.set(step + 1);
         match PLAN.get() {
-            Some((Plan::Once(at), errno)) if at == step => Err(errno.into()),
-            Some((Plan::From(at), errno)) if at <= step => Err(errno.into()),
+            Some((Plan::Once(failing_step), errno)) if failing_step == step => Err(errno.into()),
+            Some((Plan::From(failing_step), errno)) if failing_step <= step => Err(errno.into()),
             Some(_) | None => Ok(()),
         }
     }

@@ -1,14 +1,14 @@
-//! A cache of file digests on disk, shared by all commands of a user.
+//! An on-disk cache of file digests, shared by all of a user's `muster` commands.
 //!
-//! Users run many commands on the same database, and reading it takes seconds for each 10 GB. After
-//! hashing a large file, a command appends a record to the cache: the file's identity, length and
-//! times, and the digest. Any write changes the file's change time, which no process can set. A
-//! file that cannot be looked up here is hashed again, and copying or sending a file verifies it in
-//! any case.
+//! Users often run many commands on the same large input, and hashing takes seconds per 10 GB.
+//! After hashing a large file, a command appends a record with the file's identity, length,
+//! timestamps and digest. Any write updates the file's ctime, which no process can set back. On a
+//! cache miss the file is hashed again. Copying or sending a file verifies its digest in any case.
 //!
-//! A write through a memory map updates the change time at the first write to a page, and again
-//! only after the kernel has written that page back, which takes half a minute. The cache therefore
-//! skips recently changed files, and files whose pages are never written back.
+//! Writes through a memory map are an exception. They update the ctime at the first write to a
+//! page, and again only after the kernel has written that page back, which takes half a minute. The
+//! cache therefore skips recently changed files, and in-memory file systems, which never write
+//! pages back.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata, OpenOptions};
@@ -30,17 +30,17 @@ pub struct DiskHashCache {
     known: HashMap<Fingerprint, Digest>,
 }
 
-/// Attributes that identify an unchanged file: device, inode, length, and the times of its last write and last change,
-/// in nanoseconds since 1970.
+/// The attributes that identify an unchanged file: device, inode, length, mtime and ctime. Times
+/// are in nanoseconds since 1970.
 type Fingerprint = [u64; 5];
 
 impl DiskHashCache {
-    /// Opens the cache in the file at `path`, which is created with the first record.
+    /// Loads the cache from `path`. The file is created when the first record is added.
     pub fn open(path: PathBuf) -> DiskHashCache {
         let bytes = read(&path).unwrap_or_default();
         let records = bytes.chunks_exact(RECORD_BYTES);
         if !records.remainder().is_empty() || bytes.len() > RECORDS_MAX * RECORD_BYTES {
-            // Torn, or full of files that no longer exist: start over.
+            // Start a new cache file if this one ends in a partial record or has grown too large.
             let _ = fs::remove_file(&path);
         }
         DiskHashCache {
@@ -49,27 +49,28 @@ impl DiskHashCache {
         }
     }
 
-    /// Returns the digest and length of the file at `path`, and reads it only if it is not cached. A link is followed.
+    /// Returns the digest and length of the file at `path`, reading it only on a cache miss.
+    /// Follows symbolic links.
     ///
     /// # Errors
     /// Fails if the file cannot be read, is not a regular file, or was modified while it was read.
     /// The call does not block on a pipe.
     pub fn hash(&mut self, path: &Path) -> io::Result<(Digest, u64)> {
-        let seen = read_fingerprint(path)?;
-        if let Some(fingerprint) = seen
+        let fingerprint_before = read_fingerprint(path)?;
+        if let Some(fingerprint) = fingerprint_before
             && let Some(digest) = self.known.get(&fingerprint)
         {
             return Ok((*digest, fingerprint[2]));
         }
-        let hashed = hash_file(path).map_err(io::Error::from)?;
-        if let Some(fingerprint) = seen
-            && read_fingerprint(path)? == seen
+        let digest_and_length = hash_file(path).map_err(io::Error::from)?;
+        if let Some(fingerprint) = fingerprint_before
+            && read_fingerprint(path)? == fingerprint_before
         {
-            self.known.insert(fingerprint, hashed.0);
+            self.known.insert(fingerprint, digest_and_length.0);
             // If this fails, the next command reads the file once more.
-            let _ = self.append(&fingerprint, hashed.0);
+            let _ = self.append(&fingerprint, digest_and_length.0);
         }
-        Ok(hashed)
+        Ok(digest_and_length)
     }
 
     fn append(&self, fingerprint: &Fingerprint, digest: Digest) -> io::Result<()> {
@@ -91,9 +92,9 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
         .read(true)
         .custom_flags(FLAGS.bits() as i32)
         .open(path)?;
-    let found = file.metadata()?;
+    let metadata = file.metadata()?;
     let owner = rustix::process::geteuid().as_raw();
-    if !found.is_file() || found.uid() != owner || found.mode() & 0o022 != 0 {
+    if !metadata.is_file() || metadata.uid() != owner || metadata.mode() & 0o022 != 0 {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
     let mut bytes = Vec::new();
@@ -103,11 +104,12 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Returns the fingerprint of the file at `path`, if it is large and has not changed recently.
 fn read_fingerprint(path: &Path) -> io::Result<Option<Fingerprint>> {
-    let found = fs::metadata(path)?;
-    if !found.is_file() || found.len() < CACHED_FILE_BYTES_MIN {
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_file() || metadata.len() < CACHED_FILE_BYTES_MIN {
         return Ok(None);
     }
-    // A network file system answers from its cache until the file is opened.
+    // Open the file first, because a network file system refreshes its cached attributes only on
+    // open.
     let mut options = OpenOptions::new();
     let flags = OFlags::NONBLOCK.bits() as i32;
     let file = options.read(true).custom_flags(flags).open(path)?;
@@ -137,12 +139,12 @@ fn is_settled(changed_ns: u64) -> bool {
 
 fn encode(fingerprint: &Fingerprint, digest: Digest) -> [u8; RECORD_BYTES] {
     let mut record = [0; RECORD_BYTES];
-    let (fields, check) = record.split_at_mut(RECORD_BYTES - CHECK_BYTES);
-    for (place, number) in fields.chunks_exact_mut(8).zip(fingerprint) {
-        place.copy_from_slice(&number.to_le_bytes());
+    let (fields, checksum) = record.split_at_mut(RECORD_BYTES - CHECK_BYTES);
+    for (field, number) in fields.chunks_exact_mut(8).zip(fingerprint) {
+        field.copy_from_slice(&number.to_le_bytes());
     }
     fields[8 * fingerprint.len()..].copy_from_slice(&digest.0);
-    check.copy_from_slice(&blake3::hash(fields).as_bytes()[..CHECK_BYTES]);
+    checksum.copy_from_slice(&blake3::hash(fields).as_bytes()[..CHECK_BYTES]);
     record
 }
 
@@ -163,11 +165,12 @@ const RECORD_BYTES: usize = 8 * 5 + 32 + CHECK_BYTES;
 const CHECK_BYTES: usize = 8;
 /// The maximum number of records. Loading this many takes a few milliseconds.
 const RECORDS_MAX: usize = 16_384;
-/// Smallest cached file; a smaller one is read in a millisecond.
+/// The minimum size of a cached file. A smaller file is hashed in about a millisecond.
 const CACHED_FILE_BYTES_MIN: u64 = 4 << 20;
-/// The time that a file must be unchanged: several times as long as the kernel takes to write out its pages.
+/// How long a file must be unchanged before it is cached: several times the kernel's writeback
+/// delay.
 const SETTLED: Duration = Duration::from_secs(120);
-/// File systems that never write pages out, by their magic numbers: tmpfs and ramfs.
+/// The `statfs` magic numbers of tmpfs and ramfs.
 const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
 #[cfg(test)]
@@ -181,52 +184,52 @@ mod tests {
         let (fingerprint, digest) = ([1, 2, 3, 4, u64::MAX], Digest([7; 32]));
         let record = encode(&fingerprint, digest);
         assert_eq!(decode(&record), Some((fingerprint, digest)));
-        for at in 0..RECORD_BYTES {
-            let mut rotten = record;
-            rotten[at] ^= 1;
-            assert_eq!(decode(&rotten), None, "byte {at}");
+        for index in 0..RECORD_BYTES {
+            let mut corrupt_record = record;
+            corrupt_record[index] ^= 1;
+            assert_eq!(decode(&corrupt_record), None, "byte {index}");
         }
     }
 
     #[test]
     fn a_digest_is_cached_until_the_file_changes() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, memory) = (dir.path().join("file"), dir.path().join("digests"));
+        let (path, cache_path) = (dir.path().join("file"), dir.path().join("digests"));
         fs::write(&path, vec![7; CACHED_FILE_BYTES_MIN as usize]).unwrap();
-        let (digest, bytes) = DiskHashCache::open(memory.clone()).hash(&path).unwrap();
+        let (digest, bytes) = DiskHashCache::open(cache_path.clone()).hash(&path).unwrap();
         assert_eq!(bytes, CACHED_FILE_BYTES_MIN);
-        assert!(!memory.exists(), "it was written just now");
-        // As if the file had been hashed long after its last change.
-        let now = || fingerprint(&fs::metadata(&path).unwrap()).unwrap();
-        let digests = DiskHashCache::open(memory.clone());
-        digests.append(&now(), Digest([9; 32])).unwrap();
-        let known = DiskHashCache::open(memory.clone()).known;
-        assert_eq!(known.get(&now()), Some(&Digest([9; 32])));
+        assert!(!cache_path.exists(), "it was written just now");
+        // Add a record by hand, as if the file had been hashed long after its last change.
+        let current_fingerprint = || fingerprint(&fs::metadata(&path).unwrap()).unwrap();
+        let cache = DiskHashCache::open(cache_path.clone());
+        cache.append(&current_fingerprint(), Digest([9; 32])).unwrap();
+        let entries = DiskHashCache::open(cache_path.clone()).known;
+        assert_eq!(entries.get(&current_fingerprint()), Some(&Digest([9; 32])));
         let modified = fs::metadata(&path).unwrap().modified().unwrap();
         let file = File::options().write(true).open(&path).unwrap();
         file.write_all_at(b"!", 0).unwrap();
         file.set_modified(modified).unwrap();
-        assert_eq!(known.get(&now()), None, "its time was put back");
-        assert_ne!(DiskHashCache::open(memory).hash(&path).unwrap().0, digest);
+        assert_eq!(entries.get(&current_fingerprint()), None, "its time was put back");
+        assert_ne!(DiskHashCache::open(cache_path).hash(&path).unwrap().0, digest);
     }
 
     #[test]
     fn a_torn_cache_or_one_of_another_user_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = dir.path().join("digests");
-        let digests = DiskHashCache::open(memory.clone());
-        digests.append(&[1; 5], Digest([1; 32])).unwrap();
-        let mut bytes = fs::read(&memory).unwrap();
+        let cache_path = dir.path().join("digests");
+        let cache = DiskHashCache::open(cache_path.clone());
+        cache.append(&[1; 5], Digest([1; 32])).unwrap();
+        let mut bytes = fs::read(&cache_path).unwrap();
         bytes.push(0);
-        fs::write(&memory, &bytes).unwrap();
-        assert_eq!(DiskHashCache::open(memory.clone()).known.len(), 1);
-        assert!(!memory.exists(), "the next record would be out of step");
-        digests.append(&[1; 5], Digest([1; 32])).unwrap();
-        let open = std::os::unix::fs::PermissionsExt::from_mode(0o666);
-        fs::set_permissions(&memory, open).unwrap();
-        assert!(DiskHashCache::open(memory.clone()).known.is_empty());
-        fs::remove_file(&memory).unwrap();
-        std::os::unix::fs::symlink("/dev/zero", &memory).unwrap();
-        assert!(DiskHashCache::open(memory).known.is_empty());
+        fs::write(&cache_path, &bytes).unwrap();
+        assert_eq!(DiskHashCache::open(cache_path.clone()).known.len(), 1);
+        assert!(!cache_path.exists(), "the next record would be out of step");
+        cache.append(&[1; 5], Digest([1; 32])).unwrap();
+        let world_writable = std::os::unix::fs::PermissionsExt::from_mode(0o666);
+        fs::set_permissions(&cache_path, world_writable).unwrap();
+        assert!(DiskHashCache::open(cache_path.clone()).known.is_empty());
+        fs::remove_file(&cache_path).unwrap();
+        std::os::unix::fs::symlink("/dev/zero", &cache_path).unwrap();
+        assert!(DiskHashCache::open(cache_path).known.is_empty());
     }
 }

@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use crate::disk;
 use crate::publish::{Durability, flush};
 
-/// The properties of a file system that do not change.
+/// A file system's static properties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileSystem {
     pub kind: FileSystemKind,
@@ -19,7 +19,7 @@ pub struct FileSystem {
     may_hide_quota: bool,
 }
 
-/// The place where a file system keeps its files.
+/// Where a file system stores its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileSystemKind {
     /// A local disk.
@@ -33,44 +33,44 @@ pub enum FileSystemKind {
 }
 
 impl FileSystem {
-    /// Examines the file system of an open file or directory.
+    /// Identifies the file system that contains an open file or directory.
     ///
     /// # Errors
     /// Fails if the file system cannot be queried.
     pub fn of(file: impl AsFd) -> io::Result<FileSystem> {
-        let number = rustix::fs::fstatfs(&file)?.f_type as u32;
-        let known = KINDS.iter().find(|(known, _)| *known == number);
-        let other = if LOCAL_DISKS.contains(&number) {
+        let magic = rustix::fs::fstatfs(&file)?.f_type as u32;
+        let known = KINDS.iter().find(|(known, _)| *known == magic);
+        let fallback_kind = if LOCAL_DISKS.contains(&magic) {
             FileSystemKind::Disk
         } else {
             FileSystemKind::Network("an unknown file system")
         };
-        let mut found = FileSystem {
-            kind: known.map_or(other, |(_, kind)| *kind),
+        let mut file_system = FileSystem {
+            kind: known.map_or(fallback_kind, |(_, kind)| *kind),
             may_hide_quota: true,
         };
-        if !found.is_remote() && !WITH_OWN_QUOTAS.contains(&number) {
+        if !file_system.is_remote() && !WITH_OWN_QUOTAS.contains(&magic) {
             let device = rustix::fs::fstat(&file)?.st_dev;
             let device = format!(
                 "{}:{}",
                 rustix::fs::major(device),
                 rustix::fs::minor(device)
             );
-            found.may_hide_quota = MOUNTS
+            file_system.may_hide_quota = MOUNTS
                 .as_ref()
                 .is_none_or(|mounts| has_quota_option(mounts, &device));
         }
-        Ok(found)
+        Ok(file_system)
     }
 
-    /// Returns whether the files may be on another host, so that a write can fail after the call
-    /// has returned.
+    /// Returns whether the files may be on another host. If so, a write error may surface only
+    /// after the write call has returned.
     pub fn is_remote(self) -> bool {
         matches!(self.kind, FileSystemKind::Network(_) | FileSystemKind::Fuse)
     }
 
-    /// Returns the error that a program would get now for lack of space in `dir`. Where the free
-    /// space is short or may be hidden, a probe write decides.
+    /// Returns the "disk full" or "quota exceeded" error that a write in `dir` would get now, if
+    /// any. Attempts a real write if free space is low or a hidden quota may apply.
     pub fn find_lack_of_space(self, dir: impl AsFd) -> Option<io::Error> {
         let has_plenty = || {
             rustix::fs::fstatvfs(&dir).is_ok_and(|disk| {
@@ -89,7 +89,7 @@ impl FileSystem {
     }
 }
 
-/// Returns the space of the file system of an open file or directory.
+/// Returns the total and free space on the file system that contains `file`.
 ///
 /// # Errors
 /// Fails if the file system cannot be queried.
@@ -165,8 +165,9 @@ const KINDS: [(u32, FileSystemKind); 12] = [
     (0x6573_5546, FileSystemKind::Fuse),
 ];
 
-/// ext2 to ext4, XFS, Btrfs, ZFS, overlayfs, F2FS, bcachefs and JFS. An unknown type counts as a
-/// network file system, because clusters keep adopting new ones.
+/// The magic numbers of local file systems: ext2 to ext4, XFS, Btrfs, ZFS, overlayfs, F2FS,
+/// bcachefs and JFS. Any unknown type is treated as a network file system, because clusters keep
+/// adopting new ones.
 const LOCAL_DISKS: [u32; 8] = [
     0xef53,
     0x5846_5342,
@@ -185,7 +186,7 @@ const WITH_OWN_QUOTAS: [u32; 2] = [0x2fc1_2fc1, 0x9123_683e];
 const PLENTY_BYTES: u64 = 16 << 20;
 const PLENTY_FILES: u64 = 64;
 
-/// The length of a probe write. A program that has filled a disk leaves less than this.
+/// The length of a probe write. After a program has filled a disk, less than this remains free.
 const PROBE_BYTES: usize = 64 << 10;
 
 #[cfg(test)]

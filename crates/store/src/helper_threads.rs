@@ -1,4 +1,5 @@
-//! Spreads syncs, copies and hashes over a few short-lived threads. All callers share one budget.
+//! Runs syncs, copies and hashes in parallel on short-lived threads. A process-wide budget limits
+//! the number of threads.
 
 use std::panic::resume_unwind;
 use std::sync::Once;
@@ -10,27 +11,27 @@ struct Permit;
 
 /// Applies `work` to all items, and returns the results in order.
 ///
-/// Up to `threads` threads take part, including the caller. The caller does the rest of the work if
-/// the budget is spent or the system refuses a thread.
+/// Uses up to `threads` threads, including the caller's. If the budget is used up or a thread
+/// cannot be spawned, the caller does that share of the work itself.
 pub fn in_parallel<T: Sync, R: Send>(
     items: &[T],
     threads: usize,
     work: impl Fn(&T) -> R + Sync,
 ) -> Vec<R> {
     let permits = Vec::from_iter((1..threads.min(items.len())).map_while(|_| Permit::take()));
-    let each = &|part: &[T]| part.iter().map(&work).collect::<Vec<R>>();
+    let process_part = &|part: &[T]| part.iter().map(&work).collect::<Vec<R>>();
     let mut parts = items.chunks(items.len().div_ceil(permits.len() + 1).max(1));
     let first = parts.next().unwrap_or_default();
     thread::scope(|scope| {
-        let start = |part| {
+        let spawn_helper = |part| {
             thread::Builder::new()
-                .spawn_scoped(scope, move || each(part))
+                .spawn_scoped(scope, move || process_part(part))
                 .map_err(|_| part)
         };
-        let others: Vec<_> = parts.map(start).collect();
-        let mut results = each(first);
-        for other in others {
-            results.extend(other.map_or_else(each, |thread| {
+        let helpers: Vec<_> = parts.map(spawn_helper).collect();
+        let mut results = process_part(first);
+        for helper in helpers {
+            results.extend(helper.map_or_else(process_part, |thread| {
                 thread.join().unwrap_or_else(|panic| resume_unwind(panic))
             }));
         }
@@ -38,7 +39,8 @@ pub fn in_parallel<T: Sync, R: Send>(
     })
 }
 
-/// Adds threads for a user's command, which works on many separate files of a slow file server.
+/// Raises the budget by eight threads, once per process. This is for client commands, which access
+/// many files on slow file servers.
 pub fn extend_budget() {
     static EXTENDED: Once = Once::new();
     EXTENDED.call_once(|| {

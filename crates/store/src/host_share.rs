@@ -1,4 +1,4 @@
-//! Files that the stores of one host share, so that each is fetched only once.
+//! Shares files between the content stores on one host, so that each file is fetched only once.
 //!
 //! Batch systems start many workers on one host, each with its own store. Every store is registered
 //! in a per-host directory. A worker that needs a large file first searches the other stores. If no
@@ -23,7 +23,7 @@ use rustix::fs::{FlockOperation, Timespec, Timestamps, UTIME_NOW, flock, futimen
 use crate::content::{ContentError, ContentStore, HashTree, LinkPolicy};
 use crate::dirfd::DirFd;
 
-/// The registration of a store in the directory of its host. Dropping it removes the registration.
+/// A store's registration in the per-host directory. Dropping it removes the registration.
 #[derive(Debug)]
 pub struct HostShare {
     dir: PathBuf,
@@ -31,18 +31,18 @@ pub struct HostShare {
     owner: StoreOwner,
     /// The device number of the store's file system.
     device: PathBuf,
-    /// Whether the stores in this directory last only as long as one user command.
+    /// Whether the registered stores exist only for the duration of one `muster` command.
     is_temporary: bool,
 }
 
 /// The role of the process that owns a store, which determines the files that may be hard-linked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreOwner {
-    /// A master: its contents may exist nowhere else.
+    /// A master, which may hold the only copy of a file.
     Master,
-    /// A foreman: some of its contents may exist nowhere else for a while.
+    /// A foreman, which may temporarily hold the only copy of a result.
     Foreman,
-    /// A worker: its inputs can be fetched again, and its results stay until they are fetched.
+    /// A worker. Its inputs can be fetched again, and it keeps results until they are fetched.
     Worker,
 }
 
@@ -61,8 +61,8 @@ impl StoreOwner {
     /// Parses the owner from an entry name. Returns `None` if the entry is not a store
     /// registration.
     fn from_entry(entry: &str) -> Option<Self> {
-        let mut all = Self::ALL.into_iter();
-        all.find(|owner| entry.starts_with(owner.entry_prefix()))
+        let mut owners = Self::ALL.into_iter();
+        owners.find(|owner| entry.starts_with(owner.entry_prefix()))
     }
 
     /// Returns which files this role may hard-link from the store of `other`, if the stores are not
@@ -71,7 +71,8 @@ impl StoreOwner {
         match (self, other) {
             (Self::Master, _) | (_, Self::Master) => LinkPolicy::Never,
             (Self::Worker, Self::Worker | Self::Foreman) => LinkPolicy::AllFiles,
-            // A result must not exist only in a file that a task could write to.
+            // Copy large files, because the only copy of a result must not be a file that a task
+            // could write to.
             (Self::Foreman, Self::Worker | Self::Foreman) => LinkPolicy::SmallFiles,
         }
     }
@@ -85,15 +86,16 @@ pub enum ShareResult {
     /// No store has the file and no other process is fetching it, so the caller fetches it for the
     /// whole host.
     Claimed(FetchClaim),
-    /// Another process has claimed the contents. It renewed its claim at this wall time, in milliseconds since 1970.
+    /// Another process is fetching the file. The value is when it last renewed its claim, as a Unix
+    /// time in milliseconds.
     InProgress(u64),
 }
 
-/// The stores that are searched.
+/// Options for searching the other stores.
 #[derive(Clone, Copy)]
 struct SearchScope<'a> {
     only_workers: bool,
-    /// The claim to renew while contents are copied.
+    /// A claim to keep renewing during the copy.
     claim: Option<&'a FetchClaim>,
 }
 
@@ -106,7 +108,8 @@ pub struct FetchClaim {
 }
 
 impl HostShare {
-    /// Registers `store` in `dir` under a unique name. The directory is created for its owner alone.
+    /// Registers `store` in `dir` under `name`, which must be unique. Creates `dir` with mode 700
+    /// if necessary.
     ///
     /// # Errors
     /// Fails if the directory belongs to another user, is accessible to others, or cannot be used.
@@ -130,7 +133,7 @@ impl HostShare {
             std::os::unix::fs::symlink(&device, device_marker_path(&entry))?;
         }
         std::os::unix::fs::symlink(target, &entry)?;
-        // A full disk must not keep a daemon from starting.
+        // Ignore errors, so that a daemon can start on a full disk.
         store.set_neighbours(dir).ok();
         Ok(Self {
             is_temporary: dir.join(TEMPORARY_MARK).exists(),
@@ -151,7 +154,8 @@ impl HostShare {
         File::create(dir.join(TEMPORARY_MARK)).map(drop)
     }
 
-    /// Returns whether a store is on another file server, whose stall must not hold up this process.
+    /// Returns whether a store is on a different file server. These stores are skipped, so that a
+    /// stalled server cannot block this process.
     fn is_on_other_server(&self, entry: &Path) -> bool {
         fs::read_link(device_marker_path(entry)).is_ok_and(|device| device != self.device)
     }
@@ -198,15 +202,16 @@ impl HostShare {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(rustix::io::Errno::WOULDBLOCK) => {
-                let found = file.metadata()?;
-                let renewed_ms = found.mtime() * 1_000 + found.mtime_nsec() / 1_000_000;
+                let metadata = file.metadata()?;
+                let renewed_ms = metadata.mtime() * 1_000 + metadata.mtime_nsec() / 1_000_000;
                 return Ok(ShareResult::InProgress(renewed_ms.max(0) as u64));
             }
             Err(errno) => return Err(io::Error::from(errno).into()),
         }
         let claim = FetchClaim { file, dir, name };
         claim.renew()?;
-        // Another process may have finished between the first search and the lock.
+        // Search again, now in all stores, because another process may have finished fetching
+        // before we got the lock.
         let scope = SearchScope {
             only_workers: false,
             claim: Some(&claim),
@@ -230,7 +235,8 @@ impl HostShare {
         })
     }
 
-    /// Copies contents from the first store that has them completely. Workers' stores come first.
+    /// Copies the file from the first store that has it, trying workers' stores first. Returns
+    /// whether it succeeded.
     fn copy_from_any(
         &self,
         dir: &DirFd,
@@ -244,23 +250,23 @@ impl HostShare {
         let entries = fs::read_dir(dir.path())?.take(ENTRIES_MAX);
         let entries = entries.map(|entry| Ok(entry?.path()));
         let mut entries = entries.collect::<io::Result<Vec<PathBuf>>>()?;
-        // Sorted by prefix, workers' stores come first.
+        // Sorting puts workers' stores first, because their prefix is `copies-`.
         entries.sort_unstable();
         for path in entries {
             let name = path.file_name();
             let other = StoreOwner::from_entry(&name.unwrap_or_default().to_string_lossy());
-            let is_asked = |other: &StoreOwner| {
-                let is_kind = !scope.only_workers || *other == StoreOwner::Worker;
-                is_kind && name != self.entry.file_name() && !self.is_on_other_server(&path)
+            let is_searched = |other: &StoreOwner| {
+                let has_wanted_role = !scope.only_workers || *other == StoreOwner::Worker;
+                has_wanted_role && name != self.entry.file_name() && !self.is_on_other_server(&path)
             };
-            let Some(other) = other.filter(is_asked) else {
+            let Some(other) = other.filter(is_searched) else {
                 continue;
             };
             match store.copy_from(&path, wanted, self.link_policy(other), &on_progress) {
                 Ok(()) => return Ok(true),
                 Err(ContentError::Absent { .. }) if fs::metadata(&path).is_err() => {
-                    // The entry's store is gone. Another process may have removed the entry
-                    // already.
+                    // Remove the stale registration. Ignore errors, because another process may
+                    // have removed it already.
                     let _ = fs::remove_file(&path);
                 }
                 // A corrupt or unreadable file is left for its owner to detect. A local disk error
@@ -272,7 +278,8 @@ impl HostShare {
     }
 }
 
-/// Returns the path of the symbolic link that holds the device number of a store on a file server.
+/// Returns the path of a registration's device marker: a symbolic link whose target is the store's
+/// device number. Only stores on file servers have one.
 fn device_marker_path(entry: &Path) -> PathBuf {
     entry.with_file_name(format!(
         "server-{}",
@@ -282,9 +289,9 @@ fn device_marker_path(entry: &Path) -> PathBuf {
 
 /// Fails unless `dir` is a directory that only this user can access.
 fn check_private(dir: &Path) -> io::Result<()> {
-    let found = fs::symlink_metadata(dir)?;
+    let metadata = fs::symlink_metadata(dir)?;
     let owner = rustix::process::geteuid().as_raw();
-    if found.is_dir() && found.uid() == owner && found.mode() & 0o077 == 0 {
+    if metadata.is_dir() && metadata.uid() == owner && metadata.mode() & 0o077 == 0 {
         return Ok(());
     }
     Err(io::Error::other(format!(
@@ -295,10 +302,10 @@ fn check_private(dir: &Path) -> io::Result<()> {
 
 impl Drop for HostShare {
     fn drop(&mut self) {
-        // If that fails, the next search removes the entry.
+        // Ignore errors, because searches remove stale entries too.
         let _ = fs::remove_file(&self.entry);
         let _ = fs::remove_file(device_marker_path(&self.entry));
-        // This fails as long as the directory has other entries.
+        // Remove the directory if this was the last registration.
         let _ = fs::remove_dir(&self.dir);
     }
 }
@@ -344,7 +351,7 @@ mod tests {
 
     use super::*;
 
-    /// Two stores of one host.
+    /// Two worker stores that are registered on the same host.
     struct Host {
         dir: tempfile::TempDir,
         stores: [ContentStore; 2],
@@ -367,15 +374,15 @@ mod tests {
             }
         }
 
-        fn copy_or_claim(&self, at: usize, digest: Digest) -> ShareResult {
+        fn copy_or_claim(&self, index: usize, digest: Digest) -> ShareResult {
             let bytes = b"contents".len() as u64;
-            self.host_share[at]
-                .copy_or_claim(&self.stores[at], HashTree { digest, bytes })
+            self.host_share[index]
+                .copy_or_claim(&self.stores[index], HashTree { digest, bytes })
                 .unwrap()
         }
 
-        fn put(&self, at: usize, contents: &[u8]) -> Digest {
-            let mut writer = self.stores[at].writer(contents.len() as u64).unwrap();
+        fn put(&self, index: usize, contents: &[u8]) -> Digest {
+            let mut writer = self.stores[index].writer(contents.len() as u64).unwrap();
             writer.write_all(contents).unwrap();
             writer.finish(None).unwrap().0
         }
@@ -400,11 +407,11 @@ mod tests {
     fn contents_are_copied_from_a_store_by_its_name() {
         let host = Host::new();
         let digest = host.put(0, b"contents");
-        let take = |name: &str, bytes: u64| {
+        let copy_from_store = |name: &str, bytes: u64| {
             host.host_share[1].copy_from(name, &host.stores[1], HashTree { digest, bytes })
         };
-        assert!(!take("c", 8) && !take("a", 7) && !take("b", 8));
-        assert!(take("a", 8));
+        assert!(!copy_from_store("c", 8) && !copy_from_store("a", 7) && !copy_from_store("b", 8));
+        assert!(copy_from_store("a", 8));
         assert_eq!(fs::read(host.stores[1].path(digest)).unwrap(), b"contents");
     }
 
@@ -412,41 +419,41 @@ mod tests {
     fn only_workers_share_files_by_hard_links() {
         let host = Host::new();
         let shared = host.dir.path().join("shared");
-        let home = ContentStore::open(&host.dir.path().join("home")).unwrap();
-        let _entered = HostShare::register(&shared, &home, "home", StoreOwner::Master).unwrap();
-        let file = |store: &ContentStore, digest| fs::metadata(store.path(digest)).unwrap().ino();
+        let master_store = ContentStore::open(&host.dir.path().join("home")).unwrap();
+        let _registration = HostShare::register(&shared, &master_store, "home", StoreOwner::Master).unwrap();
+        let inode_of = |store: &ContentStore, digest| fs::metadata(store.path(digest)).unwrap().ino();
         let small = host.put(0, b"contents");
         let large = host.put(0, &[7; 100_000]);
-        let at_home = home.import(&host.stores[0].path(small)).unwrap().0;
-        assert_eq!(at_home, small);
-        let take = |name: &str, digest, bytes| {
-            let taken =
+        let imported_digest = master_store.import(&host.stores[0].path(small)).unwrap().0;
+        assert_eq!(imported_digest, small);
+        let copy_from_store = |name: &str, digest, bytes| {
+            let is_copied =
                 host.host_share[1].copy_from(name, &host.stores[1], HashTree { digest, bytes });
-            assert!(taken);
-            file(&host.stores[1], digest)
+            assert!(is_copied);
+            inode_of(&host.stores[1], digest)
         };
-        assert_ne!(take("home", small, 8), file(&home, small));
-        assert_eq!(take("a", small, 8), file(&host.stores[0], small));
-        assert_eq!(take("a", small, 8), file(&host.stores[0], small), "again");
+        assert_ne!(copy_from_store("home", small, 8), inode_of(&master_store, small));
+        assert_eq!(copy_from_store("a", small, 8), inode_of(&host.stores[0], small));
+        assert_eq!(copy_from_store("a", small, 8), inode_of(&host.stores[0], small), "again");
         let is_root = muster_testkit::require_root("root copies large files");
-        let is_same = take("a", large, 100_000) == file(&host.stores[0], large);
-        assert_eq!(is_same, !is_root, "root's tasks could write to it");
+        let is_linked = copy_from_store("a", large, 100_000) == inode_of(&host.stores[0], large);
+        assert_eq!(is_linked, !is_root, "root's tasks could write to it");
         let foreman = ContentStore::open(&host.dir.path().join("foreman")).unwrap();
-        let passing = HostShare::register(&shared, &foreman, "f", StoreOwner::Foreman).unwrap();
-        for (digest, bytes, is_common) in [(small, 8, true), (large, 100_000, false)] {
-            assert!(passing.copy_from("a", &foreman, HashTree { digest, bytes }));
-            let is_same = file(&foreman, digest) == file(&host.stores[0], digest);
-            assert_eq!(is_same, is_common, "{bytes}");
+        let foreman_share = HostShare::register(&shared, &foreman, "f", StoreOwner::Foreman).unwrap();
+        for (digest, bytes, expect_link) in [(small, 8, true), (large, 100_000, false)] {
+            assert!(foreman_share.copy_from("a", &foreman, HashTree { digest, bytes }));
+            let is_linked = inode_of(&foreman, digest) == inode_of(&host.stores[0], digest);
+            assert_eq!(is_linked, expect_link, "{bytes}");
         }
-        let is_same = take("f", large, 100_000) == file(&foreman, large);
-        assert_eq!(is_same, !is_root, "a worker has a foreman's as it is");
+        let is_linked = copy_from_store("f", large, 100_000) == inode_of(&foreman, large);
+        assert_eq!(is_linked, !is_root, "a worker has a foreman's as it is");
         assert_eq!(
             host.stores[1].remove_leftovers().unwrap(),
             0,
             "no temporary file is left"
         );
-        let visited = HostShare::open_master_store(&shared, "home").unwrap();
-        assert_eq!(visited.contains(small), Some(8));
+        let reopened = HostShare::open_master_store(&shared, "home").unwrap();
+        assert_eq!(reopened.contains(small), Some(8));
         assert!(
             HostShare::open_master_store(&shared, "a").is_err(),
             "a worker has no originals"
@@ -474,7 +481,7 @@ mod tests {
         let host = Host::new();
         let foreman = ContentStore::open(&host.dir.path().join("foreman")).unwrap();
         let shared = host.dir.path().join("shared");
-        let _entered = HostShare::register(&shared, &foreman, "f", StoreOwner::Foreman).unwrap();
+        let _registration = HostShare::register(&shared, &foreman, "f", StoreOwner::Foreman).unwrap();
         let digest = Digest(*blake3::hash(b"contents").as_bytes());
         let ShareResult::Claimed(claim) = host.copy_or_claim(0, digest) else {
             panic!("no other store has it");

@@ -1,17 +1,17 @@
-//! A journal: records appended in order, durable when [`Journal::commit`] returns, and read back
-//! after any crash.
+//! A write-ahead journal. Records are appended in order, are durable when [`Journal::commit`]
+//! returns, and are replayed after a crash.
 //!
-//! It is a directory of segments, each a file of framed records. A manifest names the valid
-//! segments. Masters, foremen and the catalog use this format; `crates/store/README.md` specifies
-//! it byte by byte.
+//! A journal is a directory of segment files with framed records, each identified by a log sequence
+//! number (`Lsn`). A manifest names the valid segments. Each compaction writes a new set of
+//! segments, called a generation. Masters, foremen and the catalog use this format;
+//! `crates/store/README.md` specifies it byte by byte.
 //!
 //! Nothing is acknowledged before its record is durable. After a failed write or fsync, the
-//! descriptor is never used again; the batch stays in memory and is written to a new segment. A
-//! torn tail is truncated and reported. If earlier records are damaged, opening fails and the
-//! journal is left unchanged.
+//! descriptor is never used again; the batch stays in memory and is written to a new segment. An
+//! incomplete last write (a torn tail) is truncated and reported. If earlier records are damaged,
+//! opening fails and the journal is left unchanged.
 //!
-//! The owner of a journal defines the payloads and their versions. Its driver decides when to
-//! commit and compact.
+//! The caller defines the payloads and their versions, and decides when to commit and compact.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -52,11 +52,11 @@ pub struct Recovery {
     pub records: u64,
     /// The last record of the journal; `Lsn(0)` if there has never been one.
     pub last: Lsn,
-    /// The truncated end of a write that was never acknowledged.
+    /// The torn tail that was removed, if any. It was never acknowledged.
     pub torn: Option<Torn>,
 }
 
-/// The only writer of a journal.
+/// An open journal, with exclusive write access.
 ///
 /// Everything that [`commit`](Self::commit) has confirmed survives any crash. After [`append`](Self::append), commit
 /// before anything depends on the record. Dropping the journal loses what was not committed.
@@ -69,30 +69,30 @@ pub struct Journal {
     header: FileHeader,
     /// `None` after a failed write or sync, so that the next commit starts a new segment.
     writer: Option<SegmentWriter>,
-    /// Frames that are not durable.
+    /// Encoded records that have not been committed yet.
     batch: Vec<u8>,
     next: Lsn,
     durable: Lsn,
-    /// Bytes of frames in the current generation.
+    /// The total size of the frames in the current generation.
     bytes: u64,
     /// The records appended during a running compaction, which the compaction does not read.
     appended: Option<Vec<Vec<u8>>>,
 }
 
 impl Journal {
-    /// Opens the journal in `dir`, or creates one, and calls `each` with every record in order.
+    /// Opens the journal in `dir`, or creates one, and calls `on_record` with every record in order.
     ///
     /// Removes unfinished files and truncates a torn tail. The call reads all segments, with memory
     /// use bounded by the longest record. All replayed records are durable when it returns.
     ///
     /// # Errors
     /// Returns [`JournalError::Locked`] if the journal is already open. If the journal is damaged,
-    /// `each` may have been called with the records before the damage, and nothing on disk has
+    /// `on_record` may have been called with the records before the damage, and nothing on disk has
     /// changed.
     pub fn open(
         dir: &Path,
         limits: Limits,
-        mut each: impl FnMut(Lsn, &[u8]),
+        mut on_record: impl FnMut(Lsn, &[u8]),
     ) -> Result<(Self, Recovery), JournalError> {
         disk::make_dir(dir)?;
         let lock =
@@ -100,7 +100,7 @@ impl Journal {
         create_if_missing(dir, limits)?;
         let mut replay = Replay::open(dir)?;
         while let Some(lsn) = replay.next()? {
-            each(lsn, replay.payload());
+            on_record(lsn, replay.payload());
         }
         let Report {
             records,
@@ -134,7 +134,7 @@ impl Journal {
         ))
     }
 
-    /// Adds a record to the batch in memory and returns its number; no system call.
+    /// Adds a record to the in-memory batch and returns its sequence number. Makes no system call.
     ///
     /// # Panics
     /// If the payload is longer than [`RECORD_BYTES_MAX`].
@@ -157,10 +157,11 @@ impl Journal {
     /// Makes the batch durable with one write and one `fdatasync`, and returns the last durable record.
     ///
     /// # Errors
-    /// Returns [`JournalError::Full`] or [`JournalError::Disk`]: nothing of the batch counts as
-    /// durable, and all of it is kept. The next commit, with or without more records, writes it to
-    /// a new segment, and any reader sees it exactly once. [`JournalError::Locked`]: a process of
-    /// another host has taken the directory.
+    /// After [`JournalError::Full`] or [`JournalError::Disk`], no record in the batch counts as
+    /// durable. The batch is kept, and the next commit writes it to a new segment. Readers see each
+    /// record exactly once.
+    ///
+    /// Returns [`JournalError::Locked`] if a process on another host has taken over the directory.
     pub fn commit(&mut self) -> Result<Lsn, JournalError> {
         if self.batch.is_empty() {
             return Ok(self.durable);
@@ -178,7 +179,7 @@ impl Journal {
         };
         writer.write(&self.batch)?;
         writer.sync()?;
-        // The process may have been paused since the check above.
+        // Check again, because the process may have been paused long enough to lose the lock.
         self.check_lock()?;
         self.writer = Some(writer);
         self.batch.clear();
@@ -208,8 +209,8 @@ impl Journal {
     }
 
     fn check_lock(&self) -> Result<(), JournalError> {
-        let checked = self.lock.watch().check();
-        checked.map_err(|error| JournalError::locked(self.dir.clone(), error))
+        let result = self.lock.watch().check();
+        result.map_err(|error| JournalError::locked(self.dir.clone(), error))
     }
 
     /// Creates a segment for the batch. Reuses the last segment's number if none of its records
@@ -249,13 +250,14 @@ fn create_if_missing(dir: &Path, limits: Limits) -> Result<(), JournalError> {
         Err(error) => return Err(error.into()),
     }
     for (path, name) in list_files(dir)? {
-        // Creation may have been interrupted before the manifest. Then the first segment is the only file, and empty.
-        let is_lost = match name {
+        // Segments without a manifest mean that the manifest was lost. The exception is an empty
+        // first segment, which an interrupted creation leaves behind.
+        let is_manifest_lost = match name {
             FileName::Segment(1, 1) => path.metadata()?.len() > FILE_HEADER_BYTES as u64,
             FileName::Segment(..) => true,
             FileName::Unfinished | FileName::Other => false,
         };
-        if is_lost {
+        if is_manifest_lost {
             return Err(JournalError::Missing { file: manifest });
         }
     }
@@ -277,7 +279,7 @@ fn create_if_missing(dir: &Path, limits: Limits) -> Result<(), JournalError> {
     Ok(())
 }
 
-/// Large enough to need few files, small enough to be read in 0.1 s.
+/// The default segment size: large enough to need few files, and small enough to be read in 0.1 s.
 const SEGMENT_BYTES: u64 = 64 << 20;
 /// The buffer capacity kept between batches: ten thousand records of 100 bytes.
 const BATCH_BYTES_KEPT: usize = 1 << 20;

@@ -1,12 +1,12 @@
-//! Stores bytes on disk: journals of records, and file contents named by their digest.
+//! Muster's disk storage: journals of records, and a store of files named by their digest.
 //!
-//! Everything that Muster writes for a later process to read is written here. A [`journal`] is
-//! durable, ordered, and refused if it is damaged. The [`content`] store holds verified files.
-//! [`publish`] makes the only copy of a file durable.
+//! All persistent state goes through this crate. A [`journal`] is a durable, ordered log that
+//! refuses to open if it is damaged. The [`content`] store holds verified files. [`publish`] writes
+//! individual files atomically and durably.
 //!
-//! The state machines define what a record means. The drivers decide when to commit and what to
-//! evict. This crate uses no network and no clock, and leaves no thread behind. Every call blocks
-//! until the disk has answered.
+//! Callers define what a record means, and decide when to commit and what to evict. This crate does
+//! no networking, and its threads never outlive the value or call that started them. All IO is
+//! blocking.
 //!
 //! # Where to change what
 //!

@@ -1,8 +1,8 @@
 //! Locks a directory for one process.
 //!
-//! The lock is `flock` on a file named `lock`. The kernel releases it when its process dies in any
-//! way, so no stale lock is left. The file itself stays: if it were removed, two processes could
-//! lock two files of the same name.
+//! The lock is an `flock` on a file named `lock`. The kernel releases it however the process dies,
+//! so no stale lock is left. The file itself is never removed, because two processes could then
+//! lock two different files with the same name.
 //!
 //! On a network file system, `flock` may fail or apply to one host only. The file therefore also
 //! records the holder's process, host and boot, and its timestamp is refreshed while the lock is
@@ -21,10 +21,10 @@ use std::time::Duration;
 use rustix::fs::{FlockOperation, OFlags, Timespec, Timestamps, UTIME_NOW, flock, futimens};
 use rustix::io::Errno;
 
-/// The exclusive right to a directory, held until dropped.
+/// An exclusive lock on a directory, held until dropped.
 ///
-/// A child that was forked and has not executed yet shares the lock, so a successor that starts at once may be refused
-/// once.
+/// A forked child shares the lock until it calls `exec`, so locking the directory again right after
+/// a release may fail briefly.
 #[derive(Debug)]
 pub struct DirLock {
     file: Arc<File>,
@@ -32,7 +32,7 @@ pub struct DirLock {
     renewal: Option<Renewal>,
 }
 
-/// Tells the holder of a lock whether another process has taken it.
+/// Lets a lock's holder detect that another process has taken over the lock.
 #[derive(Clone, Debug)]
 pub struct LockWatch {
     path: PathBuf,
@@ -41,27 +41,27 @@ pub struct LockWatch {
 }
 
 impl LockWatch {
-    /// Checks that this process still holds the lock. Reopens the lock file, so that a network file
-    /// system asks its server.
+    /// Checks that this process still holds the lock. Reopens the lock file to bypass a network
+    /// file system's cache.
     ///
     /// # Errors
     /// Returns [`LockError::Held`] if another process has overwritten the lock file. An unreadable
     /// file is not an error.
     pub fn check(&self) -> Result<(), LockError> {
-        let Some(own) = &self.text else {
+        let Some(our_text) = &self.text else {
             return Ok(());
         };
         let mut options = OpenOptions::new();
         options
             .read(true)
             .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
-        let found = options
+        let current_text = options
             .open(&self.path)
             .ok()
             .and_then(|mut file| read_text(&mut file));
-        match found {
-            Some(text) if text != *own => Err(LockError::Held {
-                by: RecordedHolder::parse(&text).map(|named| named.seen_from(&HostId::of_this())),
+        match current_text {
+            Some(text) if text != *our_text => Err(LockError::Held {
+                by: RecordedHolder::parse(&text).map(|recorded| recorded.seen_from(&HostId::of_this())),
             }),
             Some(_) | None => Ok(()),
         }
@@ -77,7 +77,7 @@ pub struct LockHolder {
 }
 
 impl LockHolder {
-    /// Names a process in a message.
+    /// Describes the lock holder for an error message.
     pub(crate) fn describe(holder: Option<&LockHolder>) -> String {
         match holder {
             None => "another process".to_owned(),
@@ -119,10 +119,10 @@ impl DirLock {
     /// Locks `dir`, which must exist, without waiting.
     ///
     /// # Errors
-    /// Returns [`LockError::Held`] if the directory is locked; trying again later is reasonable. A
-    /// link in the place of the lock file is not followed.
+    /// Returns [`LockError::Held`] if the directory is locked, in which case the caller may retry
+    /// later. A symbolic link in place of the lock file is not followed.
     pub fn acquire(dir: &Path) -> Result<Self, LockError> {
-        let this = &HostId::of_this();
+        let this_host = &HostId::of_this();
         let mut options = OpenOptions::new();
         options
             .read(true)
@@ -133,7 +133,7 @@ impl DirLock {
             .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
         let path = dir.join(LOCK_FILE);
         match std::fs::symlink_metadata(&path) {
-            Ok(found) if !found.is_file() => return Err(LockError::NotAFile { path }),
+            Ok(metadata) if !metadata.is_file() => return Err(LockError::NotAFile { path }),
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(LockError::Disk(error));
             }
@@ -143,24 +143,24 @@ impl DirLock {
         let is_locked = match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => true,
             Err(Errno::WOULDBLOCK) => {
-                let named = RecordedHolder::read(&mut file);
-                let by = named.map(|named| named.seen_from(this));
+                let recorded = RecordedHolder::read(&mut file);
+                let by = recorded.map(|recorded| recorded.seen_from(this_host));
                 return Err(LockError::Held { by });
             }
             Err(errno) if cannot_lock(errno) => false,
             Err(errno) => return Err(LockError::Disk(errno.into())),
         };
-        if let Some(named) = RecordedHolder::read(&mut file)
-            && named.may_be_alive(this, is_locked, &file)
+        if let Some(recorded) = RecordedHolder::read(&mut file)
+            && recorded.may_be_alive(this_host, is_locked, &file)
         {
-            let by = Some(named.seen_from(this));
+            let by = Some(recorded.seen_from(this_host));
             return Err(LockError::Held { by });
         }
-        // Never write to a file with other hard links. A failed write, as on a full disk, is
-        // harmless on a single host.
-        let has_one_name = file.metadata().is_ok_and(|found| found.nlink() == 1);
-        let text = has_one_name
-            .then(|| RecordedHolder::write(&mut file, this).ok())
+        // Record this process as the holder, unless the file has other hard links and so may be
+        // someone else's data. A failed write, as on a full disk, is harmless on a single host.
+        let has_single_link = file.metadata().is_ok_and(|metadata| metadata.nlink() == 1);
+        let text = has_single_link
+            .then(|| RecordedHolder::write(&mut file, this_host).ok())
             .flatten();
         let file = Arc::new(file);
         let renewal = text.is_some().then(|| Renewal::start(Arc::clone(&file)));
@@ -195,7 +195,7 @@ impl Drop for DirLock {
     }
 }
 
-/// Whether this error says that the file system has no locks.
+/// Returns whether `errno` means that the file system does not support locks.
 pub(crate) fn cannot_lock(errno: Errno) -> bool {
     [
         Errno::NOLCK,
@@ -247,22 +247,22 @@ impl RecordedHolder {
         Some(RecordedHolder { pid, host })
     }
 
-    /// Writes that this process holds the lock, and returns the text.
-    fn write(file: &mut File, this: &HostId) -> io::Result<String> {
+    /// Records this process as the holder, and returns the text written.
+    fn write(file: &mut File, this_host: &HostId) -> io::Result<String> {
         file.set_len(0)?;
         file.rewind()?;
         let pid = std::process::id();
-        let text = format!("{pid}\n{}\n{}\n", this.name, this.boot);
+        let text = format!("{pid}\n{}\n{}\n", this_host.name, this_host.boot);
         file.write_all(text.as_bytes()).map(|()| text)
     }
 
     /// Returns whether the recorded holder may still be running, although `flock` succeeded or is
     /// unsupported.
-    fn may_be_alive(&self, this: &HostId, is_locked: bool, file: &File) -> bool {
+    fn may_be_alive(&self, this_host: &HostId, is_locked: bool, file: &File) -> bool {
         match &self.host {
-            Some(host) if host.name != this.name => is_recent(file),
+            Some(host) if host.name != this_host.name => is_recent(file),
             // The host has rebooted since the file was written.
-            Some(host) if host.boot != this.boot => false,
+            Some(host) if host.boot != this_host.boot => false,
             Some(_) | None => {
                 let is_other = self.pid != std::process::id();
                 !is_locked && is_other && Path::new(&format!("/proc/{}", self.pid)).exists()
@@ -270,11 +270,11 @@ impl RecordedHolder {
         }
     }
 
-    fn seen_from(self, this: &HostId) -> LockHolder {
+    fn seen_from(self, this_host: &HostId) -> LockHolder {
         let host = self.host.map(|host| host.name);
         LockHolder {
             pid: self.pid,
-            host: host.filter(|name| *name != this.name),
+            host: host.filter(|name| *name != this_host.name),
         }
     }
 }
@@ -285,9 +285,10 @@ fn read_text(file: &mut File) -> Option<String> {
     Some(text)
 }
 
-/// Whether a lock file was renewed within [`STALE_AFTER`]. The clocks of the hosts may differ a little.
+/// Returns whether a lock file was renewed within [`STALE_AFTER`]. A time slightly in the future
+/// counts too, because host clocks may differ.
 fn is_recent(file: &File) -> bool {
-    let Ok(renewed) = file.metadata().and_then(|found| found.modified()) else {
+    let Ok(renewed) = file.metadata().and_then(|metadata| metadata.modified()) else {
         return true;
     };
     match renewed.elapsed() {
@@ -306,22 +307,22 @@ struct Renewal {
 impl Renewal {
     /// Starts the thread. Without it, other hosts may take the directory after [`STALE_AFTER`].
     fn start(file: Arc<File>) -> Option<Renewal> {
-        let is_over = Arc::new(AtomicBool::new(false));
-        let has_ended = Arc::clone(&is_over);
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let stop_flag = Arc::clone(&should_stop);
         let thread = thread::Builder::new().name("lock".to_owned());
         let renew = move || {
             loop {
                 thread::park_timeout(RENEWAL_INTERVAL);
-                if has_ended.load(Ordering::Relaxed) {
+                if stop_flag.load(Ordering::Relaxed) {
                     return;
                 }
-                // If that fails, the next attempt may succeed.
+                // Ignore errors, because the next renewal may succeed.
                 let _ = futimens(&file, &NOW);
             }
         };
         let thread = thread.spawn(renew).ok()?;
         Some(Renewal {
-            is_over,
+            is_over: should_stop,
             thread: Some(thread),
         })
     }
@@ -365,13 +366,13 @@ mod tests {
     #[test]
     fn a_second_opener_is_told_who_holds_the_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let held = DirLock::acquire(dir.path()).unwrap();
-        let refused = DirLock::acquire(dir.path()).unwrap_err();
+        let first_lock = DirLock::acquire(dir.path()).unwrap();
+        let error = DirLock::acquire(dir.path()).unwrap_err();
         assert!(
-            matches!(&refused, LockError::Held { by: Some(by) } if by.pid == std::process::id()),
-            "{refused}"
+            matches!(&error, LockError::Held { by: Some(by) } if by.pid == std::process::id()),
+            "{error}"
         );
-        drop(held);
+        drop(first_lock);
         DirLock::acquire(dir.path()).unwrap();
     }
 
@@ -395,20 +396,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let lock = || DirLock::acquire(dir.path());
         plant(dir.path(), "7\nlogin1\nsome-boot\n", Duration::from_secs(5));
-        let refused = lock().unwrap_err().to_string();
-        assert!(refused.contains("process 7 on login1"), "{refused}");
+        let error = lock().unwrap_err().to_string();
+        assert!(error.contains("process 7 on login1"), "{error}");
         plant(dir.path(), "7\nlogin1\nsome-boot\n", STALE_AFTER);
         drop(lock().unwrap());
-        let left = std::fs::read_to_string(dir.path().join(LOCK_FILE)).unwrap();
-        assert_eq!(left, "", "the next host need not wait");
+        let lock_text = std::fs::read_to_string(dir.path().join(LOCK_FILE)).unwrap();
+        assert_eq!(lock_text, "", "the next host need not wait");
     }
 
     #[test]
     fn leftover_lock_file_of_this_host_or_an_earlier_release_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let this = HostId::of_this();
-        let restarted = format!("1\n{}\nan-earlier-boot\n", this.name);
-        let killed = format!("1\n{}\n{}\n", this.name, this.boot);
+        let this_host = HostId::of_this();
+        let restarted = format!("1\n{}\nan-earlier-boot\n", this_host.name);
+        let killed = format!("1\n{}\n{}\n", this_host.name, this_host.boot);
         for text in ["1\n", "", "no number", &restarted, &killed] {
             plant(dir.path(), text, Duration::ZERO);
             DirLock::acquire(dir.path()).unwrap();
@@ -418,13 +419,13 @@ mod tests {
     #[test]
     fn without_locks_a_live_process_of_this_host_is_recognised() {
         let dir = tempfile::tempdir().unwrap();
-        let this = HostId::of_this();
-        // Process 1 is always there.
-        let text = format!("1\n{}\n{}\n", this.name, this.boot);
+        let this_host = HostId::of_this();
+        // Record PID 1, which is always alive.
+        let text = format!("1\n{}\n{}\n", this_host.name, this_host.boot);
         plant(dir.path(), &text, Duration::ZERO);
         let mut file = File::open(dir.path().join(LOCK_FILE)).unwrap();
-        let named = RecordedHolder::read(&mut file).unwrap();
-        assert!(named.may_be_alive(&this, false, &file));
-        assert!(!named.may_be_alive(&this, true, &file));
+        let recorded = RecordedHolder::read(&mut file).unwrap();
+        assert!(recorded.may_be_alive(&this_host, false, &file));
+        assert!(!recorded.may_be_alive(&this_host, true, &file));
     }
 }

@@ -5,7 +5,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-/// Creates a directory that only its owner can read, unless it exists. Command lines may hold secrets.
+/// Creates a directory with mode 700, unless it exists. Muster's directories are private because
+/// the command lines stored in them may contain secrets.
 ///
 /// # Errors
 /// Fails if the directory cannot be created.
@@ -17,15 +18,14 @@ pub fn create_private(dir: &Path) -> io::Result<()> {
 /// if this user owns it.
 ///
 /// # Errors
-/// Fails if the name belongs to a symbolic link or to another user's directory. Also fails on an IO
-/// error.
+/// Fails if `dir` is a symbolic link or belongs to another user, or on an IO error.
 pub fn claim_private(dir: &Path) -> io::Result<()> {
     use std::os::unix::fs::MetadataExt;
 
     std::fs::create_dir_all(dir.parent().unwrap_or(dir))?;
     create_private(dir)?;
-    let found = dir.symlink_metadata()?;
-    if found.is_dir() && found.uid() == rustix::process::geteuid().as_raw() {
+    let metadata = dir.symlink_metadata()?;
+    if metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw() {
         Ok(())
     } else {
         Err(io::Error::other(

@@ -1,4 +1,5 @@
-//! Writes files atomically and durably, for cases where no other copy is kept (X10).
+//! Writes files atomically and durably, so that the only copy of a file is safe before it is
+//! acknowledged (guarantee X10).
 //!
 //! A successful `write` does not mean that the data is on disk. A power cut drops the page cache,
 //! and NFS reports an exceeded quota only to `fsync` and `close`. A file is therefore written under
@@ -16,7 +17,7 @@ use rustix::io::Errno;
 
 use crate::disk;
 
-/// Whether files must outlast a power cut.
+/// Whether files must survive a power cut.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Durability {
     /// The files may be the only copies, so they are synced.
@@ -45,7 +46,8 @@ pub trait Draft {
     fn rename(&self) -> io::Result<()>;
 }
 
-/// Publishes files in order, and returns a result for each. The files are synced concurrently.
+/// Flushes the drafts and renames them to their final names, in order. Returns one result per
+/// draft. The files are synced concurrently.
 pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::Result<()>> {
     let flush_once = |draft: &dyn Draft| {
         if draft.is_flushed() {
@@ -70,8 +72,8 @@ pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::
     let renamed: Vec<_> = drafts.iter().zip(flushed).map(rename).collect();
     let mut directories = BTreeMap::new();
     let mut sync_once = |dir: &File| {
-        let synced = directories.entry(identify(dir)?);
-        (*synced.or_insert_with(|| sync(dir).map_err(|error| error.kind())))
+        let sync_result = directories.entry(identify(dir)?);
+        (*sync_result.or_insert_with(|| sync(dir).map_err(|error| error.kind())))
             .map_err(io::Error::from)
     };
     let renamed = drafts.iter().zip(renamed);
@@ -80,7 +82,8 @@ pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::
         .collect()
 }
 
-/// Publishes what `write` writes as the file `path`. After an error, an earlier file is unchanged.
+/// Atomically creates or replaces `path` with the data that `write` produces. After an error,
+/// `path` never holds a partially written file.
 ///
 /// # Errors
 /// Fails if `write` returns an error, or the file cannot be written.
@@ -100,9 +103,9 @@ pub fn write_file(
         temporary: temporary.clone(),
         path,
     };
-    let written =
+    let result =
         write(&mut draft.file).and_then(|()| publish(&[draft], durability).into_iter().collect());
-    written.inspect_err(|_| drop(fs::remove_file(temporary)))
+    result.inspect_err(|_| drop(fs::remove_file(temporary)))
 }
 
 /// Creates a directory and its parents, and syncs the new entries if `durability` requires.
@@ -113,9 +116,9 @@ pub fn create_dirs(path: &Path, durability: Durability) -> io::Result<()> {
     let is_new = |dir: &&Path| {
         durability == Durability::Synced && !dir.as_os_str().is_empty() && !dir.exists()
     };
-    let new: Vec<&Path> = path.ancestors().take_while(is_new).collect();
+    let new_dirs: Vec<&Path> = path.ancestors().take_while(is_new).collect();
     fs::create_dir_all(path)?;
-    new.iter()
+    new_dirs.iter()
         .try_for_each(|dir| sync(&File::open(dir.join(".."))?))
 }
 
@@ -128,8 +131,8 @@ pub fn flush(file: &File, durability: Durability) -> io::Result<()> {
     if durability == Durability::Synced {
         sync(file)?;
     }
-    // Closing any descriptor of a file reports deferred write errors. Dropping a `File` would
-    // ignore them.
+    // Close a duplicate, because closing any descriptor of a file reports deferred write errors.
+    // Dropping a `File` would ignore them.
     close(file.try_clone()?)
 }
 
@@ -138,7 +141,7 @@ pub(crate) fn close(file: File) -> io::Result<()> {
     Ok(nix::unistd::close(file)?)
 }
 
-/// Syncs a file or a directory, unless its file system has no such operation.
+/// Syncs a file or a directory. Succeeds if the file system does not support syncing.
 ///
 /// # Errors
 /// Fails if the data cannot be synced to disk.
@@ -149,7 +152,8 @@ pub fn sync(file: &File) -> io::Result<()> {
     })
 }
 
-/// Returns the device and inode of an open file. These never change, so a file server is not asked.
+/// Returns the device and inode of an open file. Uses cached attributes on network file systems,
+/// because these values never change.
 ///
 /// # Errors
 /// Fails if the descriptor is stale.
@@ -160,15 +164,16 @@ pub fn identify(file: impl AsFd) -> io::Result<(u64, u64)> {
         AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
         StatxFlags::INO,
     ) {
-        Ok(found) => Ok((
-            makedev(found.stx_dev_major, found.stx_dev_minor),
-            found.stx_ino,
+        Ok(stat) => Ok((
+            makedev(stat.stx_dev_major, stat.stx_dev_minor),
+            stat.stx_ino,
         )),
-        Err(_) => Ok(fstat(file).map(|found| (found.st_dev, found.st_ino))?),
+        Err(_) => Ok(fstat(file).map(|stat| (stat.st_dev, stat.st_ino))?),
     }
 }
 
-/// Applies `sync` to all items. A file system merges concurrent syncs into one commit.
+/// Calls `sync` on all items from several threads, so that the file system can merge the syncs into
+/// one commit.
 pub(crate) fn in_parallel<T: Sync, R: Send>(items: &[T], sync: impl Fn(&T) -> R + Sync) -> Vec<R> {
     crate::helper_threads::in_parallel(items, items.len().div_ceil(SYNCS_PER_THREAD_MIN), sync)
 }
@@ -213,9 +218,9 @@ mod tests {
             fs::write(&path, "old").unwrap();
             let write = || write_file(&path, Durability::Synced, |file| file.write_all(b"new"));
 
-            let (written, _) = fault::with(Plan::Once(step), Errno::DQUOT, write);
+            let (result, _) = fault::with(Plan::Once(step), Errno::DQUOT, write);
 
-            assert_eq!(written.unwrap_err().kind(), io::ErrorKind::QuotaExceeded);
+            assert_eq!(result.unwrap_err().kind(), io::ErrorKind::QuotaExceeded);
             assert_eq!(fs::read_to_string(&path).unwrap(), expected);
             assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         }

@@ -9,12 +9,12 @@ use std::os::unix::fs::FileExt;
 pub struct SparseWriter {
     file: File,
     bytes: u64,
-    /// Whether the last bytes are a hole, so that the file is still too short.
+    /// Whether the last bytes were skipped, so that `finish` must extend the file.
     ends_in_hole: bool,
 }
 
 impl SparseWriter {
-    /// Begins to write `file`, which is empty.
+    /// Creates a writer for `file`, which must be empty.
     pub fn new(file: File) -> Self {
         Self {
             file,
@@ -49,12 +49,13 @@ impl Write for SparseWriter {
     }
 }
 
-/// Writes `bytes` at the offset `at` of a file that has nothing there yet, and leaves out long runs
-/// of zeros. Returns whether the last bytes were left out, so that the file may be too short.
+/// Writes `bytes` at `offset`, skipping long runs of zeros. That range of the file must not have been
+/// written before. Returns whether the last bytes were skipped, in which case the caller may have
+/// to extend the file.
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub fn write_sparse_at(file: &File, mut bytes: &[u8], mut at: u64) -> io::Result<bool> {
+pub fn write_sparse_at(file: &File, mut bytes: &[u8], mut offset: u64) -> io::Result<bool> {
     let mut is_hole = false;
     while !bytes.is_empty() {
         is_hole = bytes.starts_with(&ZEROS);
@@ -62,9 +63,9 @@ pub fn write_sparse_at(file: &File, mut bytes: &[u8], mut at: u64) -> io::Result
             (bytes.chunks(HOLE_BYTES_MIN)).take_while(|piece| (*piece == ZEROS) == is_hole);
         let (run, rest) = bytes.split_at(pieces.map(<[u8]>::len).sum());
         if !is_hole {
-            file.write_all_at(run, at)?;
+            file.write_all_at(run, offset)?;
         }
-        (bytes, at) = (rest, at + run.len() as u64);
+        (bytes, offset) = (rest, offset + run.len() as u64);
     }
     Ok(is_hole)
 }
@@ -96,10 +97,10 @@ mod tests {
                 writer.write_all(piece).unwrap();
             }
 
-            let (mut file, mut read) = (writer.finish().unwrap(), Vec::new());
+            let (mut file, mut read_back) = (writer.finish().unwrap(), Vec::new());
             file.rewind().unwrap();
-            file.read_to_end(&mut read).unwrap();
-            assert!(read == [&contents[..], &zeros].concat(), "steps of {step}");
+            file.read_to_end(&mut read_back).unwrap();
+            assert!(read_back == [&contents[..], &zeros].concat(), "steps of {step}");
         }
     }
 }

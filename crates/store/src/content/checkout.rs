@@ -1,4 +1,6 @@
-//! Places stored files in a sandbox.
+//! Places stored files in a sandbox, by copying or hard-linking them. A file is hashed first,
+//! unless its seal (a mark that any write invalidates) or its stamp (a snapshot of its metadata)
+//! shows that it is unchanged since it was last verified.
 
 use crate::publish::close;
 use crate::sparse::SparseWriter;
@@ -16,20 +18,20 @@ use rustix::fs::{FlockOperation, OFlags, flock};
 
 use super::{ContentError, ContentStore, SourceFile, Stamp, parallel_hash};
 
-/// Contents up to this length are copied into sandboxes even if they could be linked. A small copy costs little more
-/// than a link, and no task can touch the store's file.
+/// Files up to this size are copied into sandboxes even if they could be linked. A small copy costs
+/// little more than a link, and keeps tasks away from the store's file.
 pub const COPIED_BYTES_MAX: u64 = muster_proto::limits::SMALL_FILE_BYTES_MAX;
 
 /// How a stored file is placed at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckoutMode {
-    /// Hard link to the store's own read-only file, which takes no space. Where links are impossible, a read-only
-    /// copy.
+    /// A hard link to the store's read-only file, which takes no space. Falls back to a read-only
+    /// copy if linking is impossible.
     ///
-    /// A task of the store's own user could give itself write permission and damage the store. Tasks that are not
-    /// trusted get copies, or run as another user.
+    /// A task that runs as the store's owner could give itself write permission and damage the
+    /// store. Untrusted tasks should get copies, or run as another user.
     HardLink,
-    /// A separate file, which its owner may write.
+    /// An independent, writable copy.
     Copy,
 }
 
@@ -41,8 +43,8 @@ pub enum FileUse {
     Data,
     /// The file is executed.
     ///
-    /// The first execution may fail with `ETXTBSY` while a child of another thread, forked during the copy, has not
-    /// executed yet. Try again then.
+    /// The first execution may fail with `ETXTBSY` if another thread forked during the copy,
+    /// because its child holds the file open for writing until it calls `exec`. Retry in that case.
     Program,
 }
 
@@ -59,15 +61,15 @@ impl ExclusiveLink {
     /// Returns whether the file's attributes prove that it was not modified, without reading it.
     /// Returns false if its attributes or links have changed.
     pub fn is_untouched(&self) -> bool {
-        let stamp = |found: &Metadata| {
+        let stamp = |metadata: &Metadata| {
             (
-                (found.nlink(), found.mode(), found.len()),
-                (found.mtime(), found.mtime_nsec()),
-                (found.ctime(), found.ctime_nsec()),
+                (metadata.nlink(), metadata.mode(), metadata.len()),
+                (metadata.mtime(), metadata.mtime_nsec()),
+                (metadata.ctime(), metadata.ctime_nsec()),
             )
         };
-        let now = self.file.metadata();
-        !self.is_fresh && now.is_ok_and(|now| stamp(&now) == stamp(&self.before))
+        let current = self.file.metadata();
+        !self.is_fresh && current.is_ok_and(|current| stamp(&current) == stamp(&self.before))
     }
 }
 
@@ -105,9 +107,10 @@ impl ContentStore {
             Err(error) => Err(error),
             Ok(()) => {
                 let before = file.metadata()?;
-                // The file may have been replaced before it was locked.
-                let is_the_same = before.ino() == fs::symlink_metadata(target)?.ino();
-                if !is_the_same {
+                // Check that the link refers to the locked file, because the object may have been
+                // replaced after it was opened.
+                let is_same_file = before.ino() == fs::symlink_metadata(target)?.ino();
+                if !is_same_file {
                     fs::remove_file(target)?;
                 }
                 let age = Stamp::of(&before).age();
@@ -117,7 +120,7 @@ impl ContentStore {
                     before,
                     is_fresh,
                 };
-                Ok(is_the_same.then(link))
+                Ok(is_same_file.then(link))
             }
         }
     }
@@ -127,9 +130,10 @@ impl ContentStore {
     /// Programs are linked to an executable variant of the object, which is created and verified once per store.
     ///
     /// # Errors
-    /// Returns [`ContentError::Absent`]; [`ContentError::WrongDigest`] if the object is corrupt:
-    /// nothing is at `target` then, and [`verify`](Self::verify) removes the object;
-    /// [`ContentError::Disk`] if `target` exists.
+    /// - [`ContentError::Absent`] if the object is missing.
+    /// - [`ContentError::WrongDigest`] if the object is corrupt. Nothing is left at `target`, and
+    ///   [`verify`](Self::verify) removes the object.
+    /// - [`ContentError::Disk`] if `target` exists.
     pub fn checkout(
         &self,
         digest: Digest,
@@ -153,7 +157,7 @@ impl ContentStore {
                 Err(ContentError::Disk(error)) if cannot_link(&error) => {
                     self.copy_to(digest, target, usage.mode())
                 }
-                placed => placed,
+                result => result,
             },
         }
     }
@@ -168,13 +172,14 @@ impl ContentStore {
         if fs::symlink_metadata(target)?.is_file() {
             return Ok(());
         }
-        // `hard_link` does not follow a link, but a reader of `target` would.
+        // The object is not a regular file. Remove the new link, because a reader of `target` would
+        // follow a symbolic link.
         fs::remove_file(target)?;
         Err(ContentError::Absent { digest })
     }
 
-    /// Verifies a file before it is linked. The result is cached while processes on this host use
-    /// the file, until its stamp or seal changes.
+    /// Verifies a file before it is linked. Skips hashing if the file is sealed, or if this process
+    /// has verified it and its stamp is unchanged.
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if the object is missing, and [`ContentError::WrongDigest`]
@@ -184,8 +189,8 @@ impl ContentStore {
             return Ok(());
         }
         let mut source = self.open_source_for(digest, usage)?;
-        let remembered = self.verified().get(&(digest, usage)).copied();
-        if source.is_sealed(digest) || remembered == Some(source.stamp) {
+        let cached_stamp = self.verified().get(&(digest, usage)).copied();
+        if source.is_sealed(digest) || cached_stamp == Some(source.stamp) {
             return Ok(());
         }
         let stamp = self.verify_and_seal(&mut source, digest)?;
@@ -193,7 +198,8 @@ impl ContentStore {
         if verified.len() >= VERIFIED_MAX {
             verified.clear();
         }
-        // A later write within the same tick of the file system's clock would leave the same stamp.
+        // Do not cache a very recent stamp, because another write within the same clock tick would
+        // not change it.
         if stamp.age().is_some_and(|age| age >= CLOCK_TICK) {
             verified.insert((digest, usage), stamp);
         }
@@ -222,8 +228,9 @@ impl ContentStore {
             if !source.is_sealed(digest) {
                 return copy_verified(&mut source, file, digest);
             }
-            // A valid seal proves the contents, so the kernel may copy them. Another process may have set a
-            // new seal meanwhile.
+            // The file is sealed, so let the kernel copy it without hashing. Afterwards check the
+            // seal rather than the stamp, because another process may have resealed the file
+            // meanwhile.
             parallel_hash::copy(&source.file, file, source.stamp.size)?;
             source.stamp = Stamp::of(&source.file.metadata()?);
             if source.is_sealed(digest) {
@@ -234,7 +241,7 @@ impl ContentStore {
         })
     }
 
-    /// Creates the file `target` with what `fill` writes. No file is left after an error.
+    /// Creates `target` and calls `fill` to write its contents. Removes the file on error.
     fn create_copy(
         &self,
         target: &Path,
@@ -246,12 +253,13 @@ impl ContentStore {
             .create_new(true)
             .mode(0o600)
             .open(target)?;
-        let copied =
+        let result =
             fill(&file).and_then(|()| Ok(file.set_permissions(Permissions::from_mode(mode))?));
-        let copied = copied.and_then(|()| Ok(close(file)?));
-        copied.inspect_err(|_| {
+        let result = result.and_then(|()| Ok(close(file)?));
+        result.inspect_err(|_| {
             self.note_full_disk();
-            // The sandbox is removed anyway, but unverified bytes should go at once.
+            // Remove unverified data at once. Errors are harmless, because the sandbox is emptied
+            // later.
             let _ = fs::remove_file(target);
         })
     }
@@ -272,7 +280,7 @@ impl ContentStore {
                 Err(ContentError::Absent { digest })
             }
             Err(ContentError::NotAFile { .. }) => Err(ContentError::Absent { digest }),
-            opened => opened,
+            result => result,
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Syncs the files of which this store holds the only copy (X10).
+//! Syncs files to disk before they are acknowledged, for stores that hold the only copy (guarantee
+//! X10).
 //!
 //! Once a journal record refers to a file, the sender may delete its copy. The files of a batch of
 //! records are therefore synced together, before the records. Until then, a file can be visible
@@ -22,9 +23,10 @@ use crate::publish::{Durability, in_parallel, sync};
 pub(super) struct SyncState {
     /// Recently synced files, cached because many journal records refer to the same inputs.
     synced: BTreeMap<Digest, Stamp>,
-    /// Directories whose entries in their parents are synced.
+    /// Directories whose own directory entries are already synced.
     directories: BTreeSet<PathBuf>,
-    /// Files whose sync has failed. A second sync would succeed without writing them.
+    /// Files whose sync has failed. They must be rewritten, because a second sync would report
+    /// success without writing anything.
     failed: BTreeSet<Digest>,
     /// Files that predate this process and that a power cut may have damaged.
     distrusted: BTreeSet<Digest>,
@@ -46,7 +48,8 @@ impl ContentStore {
             .try_for_each(|segments| segments.make_durable(digests))?)
     }
 
-    /// Returns the separate files among `digests` that may not be durable yet.
+    /// Returns the files among `digests` that may not be durable yet, excluding small files in
+    /// segments.
     fn find_unsynced(
         &self,
         digests: &BTreeSet<Digest>,
@@ -63,7 +66,7 @@ impl ContentStore {
         Ok(files)
     }
 
-    /// Returns the given files that are in the store, with their stamps.
+    /// Pairs each digest with its file's current metadata (`Stamp`), skipping missing files.
     pub(super) fn with_stamps(
         &self,
         digests: impl IntoIterator<Item = Digest>,
@@ -108,7 +111,7 @@ impl ContentStore {
         Ok(())
     }
 
-    /// Notes that files need no further sync while they keep these stamps.
+    /// Records that these files need no further sync unless their stamps change.
     fn note_durable(&self, files: Vec<(Digest, Stamp)>) {
         let mut state = self.sync_state();
         if state.synced.len() > SYNCED_MAX {
@@ -126,7 +129,8 @@ impl ContentStore {
         );
     }
 
-    /// Returns whether the store has these contents, so that their sender need not send them.
+    /// Returns whether the store has an intact copy of the file, so that it need not be transferred
+    /// again.
     pub fn has_intact(&self, digest: Digest) -> bool {
         let is_distrusted = self.sync_state().distrusted.remove(&digest);
         if is_distrusted || self.locate(digest).is_some() {
@@ -172,7 +176,7 @@ impl ContentStore {
     }
 
     fn sync_state(&self) -> MutexGuard<'_, SyncState> {
-        // An update interrupted by a panic costs at most a redundant sync.
+        // Ignore poisoning, because an interrupted update costs at most a redundant sync.
         self.sync_state
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -182,7 +186,8 @@ impl ContentStore {
 /// The cache of synced files is cleared when it exceeds this size.
 const SYNCED_MAX: usize = 16_384;
 
-/// The file size above which syncing the file takes longer than syncing a batch of records.
+/// Files above this size are synced when they are written, because that takes longer than syncing a
+/// batch of journal records.
 const LARGE_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]

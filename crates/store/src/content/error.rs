@@ -10,31 +10,33 @@ use crate::disk;
 /// The reason why a file could not be stored or placed. Unverified data never becomes visible.
 #[derive(Debug, thiserror::Error)]
 pub enum ContentError {
-    /// The bytes do not match the digest: fetch them elsewhere.
+    /// The data does not match the digest. The caller should fetch the file from another source.
     #[error("the file has digest {found}, expected {wanted}")]
     WrongDigest { wanted: Digest, found: Digest },
     /// There are more bytes than announced or allowed.
     #[error("the file has more than {bytes_max} bytes")]
     TooLong { bytes_max: u64 },
-    /// The file was written to or replaced while it was read: try again when its writer has finished.
+    /// The file was modified or replaced while it was being read. The caller may retry once the
+    /// writer has finished.
     #[error("{} changed while it was read", path.display())]
     Changed { path: PathBuf },
     /// The path is a directory, symbolic link, pipe, socket or device.
     #[error("{} is not a regular file", path.display())]
     NotAFile { path: PathBuf },
-    /// The store does not have these contents.
+    /// The file is not in the store.
     #[error("the file {digest} is not in the store")]
     Absent { digest: Digest },
-    /// A part does not belong to these contents, or is missing: fetch it elsewhere.
+    /// A part of the file is missing or failed verification. The caller should fetch it from
+    /// another source.
     #[error("a part of the file {digest} is missing or corrupt")]
     NotProved { digest: Digest },
-    /// Another process is receiving these contents.
+    /// Another process is already receiving this file.
     #[error("the file {digest} is being received by another process")]
     Busy { digest: Digest },
-    /// The disk is full: remove something and try again.
+    /// The disk is full. The caller may free some space and retry.
     #[error("no space for the file: {0}")]
     Full(#[source] io::Error),
-    /// The disk failed, or a path cannot be used.
+    /// Any other IO error.
     #[error("a stored file cannot be read or written: {0}")]
     Disk(#[source] io::Error),
 }
@@ -42,10 +44,10 @@ pub enum ContentError {
 /// Unwraps the underlying IO error, if there is one.
 impl From<ContentError> for io::Error {
     fn from(error: ContentError) -> Self {
-        let (ContentError::Disk(said) | ContentError::Full(said)) = error else {
+        let (ContentError::Disk(io_error) | ContentError::Full(io_error)) = error else {
             return io::Error::other(error);
         };
-        said
+        io_error
     }
 }
 

@@ -1,8 +1,9 @@
-//! Remembers when the disk of a store was last full.
+//! Records when a store's disk was last full.
 //!
 //! A full disk may truncate a running program's output, and space may be free again before the
 //! program exits. Any code that frees space therefore first records that the disk was full. The
-//! note is also written to the host's other shared stores on the same disk.
+//! time is also recorded in the store's neighbours: the other shared stores on the same host and
+//! disk.
 
 use std::fs::{self, File, FileTimes, OpenOptions};
 use std::io;
@@ -19,13 +20,12 @@ use crate::measure_space;
 /// When the disk was last full, shared by all processes that use a store.
 ///
 /// The time is stored as the modification time of an empty file, which can be set even on a full
-/// disk. An equal access time means that a quota was exceeded.
+/// disk. If the cause was an exceeded quota, the access time is set to the same value.
 #[derive(Debug)]
 pub(super) struct FullDiskTime {
     file: File,
-    /// The directory of the store.
     dir: File,
-    /// The link to the directory in which the stores of this host are registered.
+    /// A symbolic link to the directory in which this host's stores are registered.
     neighbours: PathBuf,
 }
 
@@ -71,17 +71,18 @@ impl FullDiskTime {
             .set_accessed(if is_quota { now } else { UNIX_EPOCH });
         // If this fails, only the probe at the end of each task can detect the full disk.
         let _ = self.file.set_times(times);
-        // Without an OS error code, the store itself refused an input and the disk is not full.
+        // Notify the neighbours only of real OS errors. Without an error code, this store merely
+        // refused an input, and the disk is not full.
         if error.raw_os_error().is_some() {
             let mut options = OpenOptions::new();
             options
                 .write(true)
                 .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
-            for note in self
+            for marker in self
                 .neighbours()
                 .flat_map(|store| options.open(store.join(FILE_NAME)))
             {
-                let _ = note.set_times(times);
+                let _ = marker.set_times(times);
             }
         }
     }
@@ -100,7 +101,7 @@ impl ContentStore {
         self.full_disk.neighbours()
     }
 
-    /// Returns the free space of the disk, without a probe.
+    /// Returns the free space that the file system reports, without attempting a write.
     ///
     /// # Errors
     /// Fails if the file system cannot be queried.
@@ -108,10 +109,11 @@ impl ContentStore {
         measure_space(&self.full_disk.dir)
     }
 
-    /// Returns whether the disk or a quota is full, and notes it. Call this before you free space.
+    /// Returns whether the disk or a quota is full, and records the time if so. Call this before
+    /// freeing space.
     pub fn note_full_disk(&self) -> bool {
-        let lack = self.file_system.find_lack_of_space(&self.full_disk.dir);
-        lack.inspect(|error| self.full_disk.set(error)).is_some()
+        let space_error = self.file_system.find_lack_of_space(&self.full_disk.dir);
+        space_error.inspect(|error| self.full_disk.set(error)).is_some()
     }
 
     /// Records a full disk if `error` says that the OS refused a write for lack of space.
@@ -123,21 +125,21 @@ impl ContentStore {
         }
     }
 
-    /// Returns whether a master may take an input of this length. A refusal counts as a full disk,
-    /// so that the master deletes what it can.
+    /// Returns whether a master has enough space to accept an input of `bytes` bytes. A refusal is
+    /// recorded as a full disk, which prompts the master to delete unneeded files.
     pub fn admits_input(&self, bytes: u64) -> bool {
-        let has_room = measure_space(&self.full_disk.dir)
+        let has_space = measure_space(&self.full_disk.dir)
             .map_or(true, |space| space.has_room_for_input(bytes));
-        if !has_room {
+        if !has_space {
             self.full_disk.set(&io::ErrorKind::StorageFull.into());
         }
-        has_room
+        has_space
     }
 
-    /// Returns whether the disk was full at or after a time in milliseconds since 1970.
+    /// Returns whether the disk was full at or after `wall_ms`, a Unix time in milliseconds.
     ///
     /// # Errors
-    /// Fails if the attributes of a file cannot be read.
+    /// Fails if the marker file's metadata cannot be read.
     pub fn was_full_since(&self, wall_ms: u64) -> io::Result<bool> {
         Ok(is_since(
             self.full_disk.file.metadata()?.modified()?,
@@ -153,23 +155,23 @@ impl ContentStore {
     pub fn measure_space(&self, since_ms: u64) -> io::Result<DiskSpace> {
         let space = measure_space(&self.full_disk.dir)?;
         if space.is_short() {
-            // A task may fill the disk, and delete a temporary file before it ends.
+            // Probe now, because a task may fill the disk and free the space again before it exits.
             self.note_full_disk();
         }
-        let noted = self.full_disk.file.metadata()?;
-        let was_full = is_since(noted.modified()?, since_ms);
+        let marker_metadata = self.full_disk.file.metadata()?;
+        let was_full = is_since(marker_metadata.modified()?, since_ms);
         Ok(DiskSpace {
             was_full,
-            was_over_quota: was_full && noted.accessed()? == noted.modified()?,
+            was_over_quota: was_full && marker_metadata.accessed()? == marker_metadata.modified()?,
             ..space
         })
     }
 }
 
-/// Returns whether `noted` is at or after `wall_ms`. A time in the future is ignored, because it
+/// Returns whether `full_at` is at or after `wall_ms`. A time in the future is ignored, because it
 /// was recorded before the clock was set back.
-fn is_since(noted: SystemTime, wall_ms: u64) -> bool {
-    noted >= UNIX_EPOCH + Duration::from_millis(wall_ms.max(1)) && noted.elapsed().is_ok()
+fn is_since(full_at: SystemTime, wall_ms: u64) -> bool {
+    full_at >= UNIX_EPOCH + Duration::from_millis(wall_ms.max(1)) && full_at.elapsed().is_ok()
 }
 
 const FILE_NAME: &str = "disk-was-full";

@@ -1,4 +1,4 @@
-//! A cache of file digests in memory, so that each file is hashed once however many tasks name it.
+//! An in-memory cache of file digests, so that an input shared by many tasks is hashed only once.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -30,10 +30,11 @@ impl Stamp {
         }
     }
 
-    /// Time since the last write; `None` if that lies in the future or before 1970.
+    /// Returns the time since the last write, or `None` if the modification time is in the future
+    /// or before 1970.
     pub fn age(&self) -> Option<Duration> {
-        let written = Duration::from_nanos(u64::try_from(self.mtime_ns).ok()?);
-        (SystemTime::UNIX_EPOCH + written).elapsed().ok()
+        let modified = Duration::from_nanos(u64::try_from(self.mtime_ns).ok()?);
+        (SystemTime::UNIX_EPOCH + modified).elapsed().ok()
     }
 }
 
@@ -43,7 +44,7 @@ impl Stamp {
 #[derive(Debug)]
 pub struct HashCache {
     files: BTreeMap<PathBuf, Known>,
-    /// The files by the time of their last use.
+    /// The cached paths, ordered from least to most recently used.
     turns: BTreeMap<u64, PathBuf>,
     turn: u64,
     files_max: usize,
@@ -67,17 +68,19 @@ impl HashCache {
         }
     }
 
-    /// Returns the digest of `path` if it was cached with this stamp. A file with another stamp is removed. O(log n).
+    /// Returns the digest of `path` if it was cached with this stamp. An entry with a different
+    /// stamp is removed. Takes O(log n) time.
     pub fn get(&mut self, path: &Path, stamp: Stamp) -> Option<Digest> {
-        let known = self.forget(path)?;
-        if known.stamp != stamp {
+        let entry = self.forget(path)?;
+        if entry.stamp != stamp {
             return None;
         }
-        self.insert(path.to_owned(), stamp, known.digest);
-        Some(known.digest)
+        self.insert(path.to_owned(), stamp, entry.digest);
+        Some(entry.digest)
     }
 
-    /// Adds a digest. `wall_ns` is the wall clock when hashing began. O(log n).
+    /// Caches a digest. `wall_ns` is the wall-clock time at which hashing began. Takes O(log n)
+    /// time.
     ///
     /// A file written within the last [`SETTLED_NS`] is not cached, because another write of the same length could
     /// leave the same stamp.
@@ -103,9 +106,9 @@ impl HashCache {
     }
 
     fn forget(&mut self, path: &Path) -> Option<Known> {
-        let known = self.files.remove(path)?;
-        self.turns.remove(&known.turn);
-        Some(known)
+        let entry = self.files.remove(path)?;
+        self.turns.remove(&entry.turn);
+        Some(entry)
     }
 
     fn insert(&mut self, path: PathBuf, stamp: Stamp, digest: Digest) {
@@ -122,7 +125,8 @@ impl HashCache {
     }
 }
 
-/// The coarsest timestamp resolution in use: 2 s, on FAT.
+/// How old a modification time must be before it can be trusted. This is the coarsest timestamp
+/// resolution in use: 2 s, on FAT.
 pub const SETTLED_NS: i128 = 2_000_000_000;
 
 #[cfg(test)]
@@ -143,7 +147,7 @@ mod tests {
         let (path, digest) = (Path::new("input"), Digest([7; 32]));
         cache.remember(LATER, path, STAMP, digest);
         assert_eq!(cache.get(path, STAMP), Some(digest));
-        for other in [
+        for changed_stamp in [
             Stamp { size: 2, ..STAMP },
             Stamp {
                 mtime_ns: 6,
@@ -153,7 +157,7 @@ mod tests {
             Stamp { device: 4, ..STAMP },
         ] {
             cache.remember(LATER + 1, path, STAMP, digest);
-            assert_eq!(cache.get(path, other), None);
+            assert_eq!(cache.get(path, changed_stamp), None);
             assert_eq!(
                 cache.get(path, STAMP),
                 None,

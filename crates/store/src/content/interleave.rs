@@ -1,4 +1,7 @@
-//! Interleaves a file's data with its proofs, when the two come from different sources.
+//! Builds a verifiable stream when a file's data and its proofs come from different sources.
+//!
+//! The data is divided into 16 KiB groups. The proofs are the hash pairs from the file's BLAKE3
+//! tree; see the `proof` module.
 
 use std::ops::Range;
 
@@ -13,10 +16,10 @@ use super::proof::PAIR_BYTES;
 pub struct ProofInterleaver {
     items: ResponseIter,
     next: Option<BaoChunk>,
-    /// Bytes of the next group that have been added.
+    /// How many bytes of the current group have been added.
     group_offset: usize,
     pairs: Vec<u8>,
-    /// Number of bytes of the pairs that have been used.
+    /// How many bytes of `pairs` have been written to the stream.
     pairs_used: usize,
 }
 
@@ -40,11 +43,11 @@ impl ProofInterleaver {
         self.next.is_none()
     }
 
-    /// Adds the next bytes of the file. Returns the next part of the stream, and how many of the
-    /// bytes belong to this interleaver's groups.
+    /// Adds the file's next bytes. Returns the next part of the stream, and the number of bytes
+    /// consumed. Bytes beyond the last group are not consumed.
     pub fn add(&mut self, contents: &[u8]) -> (Vec<u8>, usize) {
         let mut stream = Vec::with_capacity(contents.len() + contents.len() / 128 + PAIR_BYTES);
-        let mut at = 0;
+        let mut consumed = 0;
         while let Some(item) = &self.next {
             match item {
                 BaoChunk::Parent { .. } => {
@@ -56,9 +59,9 @@ impl ProofInterleaver {
                     self.pairs_used += PAIR_BYTES;
                 }
                 BaoChunk::Leaf { size, .. } => {
-                    let count = (size - self.group_offset).min(contents.len() - at);
-                    stream.extend_from_slice(&contents[at..at + count]);
-                    at += count;
+                    let count = (size - self.group_offset).min(contents.len() - consumed);
+                    stream.extend_from_slice(&contents[consumed..consumed + count]);
+                    consumed += count;
                     self.group_offset += count;
                     if self.group_offset < *size {
                         break;
@@ -68,6 +71,6 @@ impl ProofInterleaver {
             }
             self.next = self.items.next();
         }
-        (stream, at)
+        (stream, consumed)
     }
 }

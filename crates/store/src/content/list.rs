@@ -21,14 +21,15 @@ pub struct StoredFile {
     pub mtime_ns: i128,
 }
 
-/// Iterates over a store's separate files, and then over the contents of its segments.
+/// Iterates over a store's objects: first those in their own files, then the small objects that are
+/// packed into segment files.
 #[derive(Debug)]
 pub struct Listing<'a> {
     store: &'a ContentStore,
-    /// The contents in segments, which come last, with their lengths.
+    /// The lengths of the objects in segments.
     small: BTreeMap<Digest, u64>,
     objects: PathBuf,
-    /// Subdirectories that are yet to be read.
+    /// The subdirectories that remain to be read, each named by one hex digit.
     dirs: std::ops::RangeInclusive<u8>,
     open: Option<ReadDir>,
 }
@@ -57,8 +58,8 @@ impl Iterator for Listing<'_> {
         loop {
             match self.open.as_mut().and_then(Iterator::next) {
                 Some(entry) => match entry.and_then(|entry| stored(&entry)).transpose() {
-                    Some(found) => {
-                        return Some(found.inspect(|file| {
+                    Some(result) => {
+                        return Some(result.inspect(|file| {
                             self.store.note_separate(file.digest);
                             self.small.remove(&file.digest);
                         }));

@@ -1,7 +1,7 @@
-//! Notices when a file is opened a second time.
+//! Detects whether anyone else opens a file while this process is writing it.
 //!
-//! Timestamps cannot reveal a foreign write that coincides with one of our own writes. The other
-//! writer has to open the file, however, and inotify reports that.
+//! Timestamps cannot reveal another process's write if it coincides with one of our own writes.
+//! However, the other process has to open the file first, and inotify reports that.
 
 use std::fs::File;
 use std::os::fd::{AsRawFd as _, OwnedFd};

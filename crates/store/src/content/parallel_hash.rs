@@ -1,4 +1,5 @@
-//! Hashes and copies large files with several threads, because one thread is slower than memory.
+//! Hashes and copies large files with several threads, because one thread cannot saturate memory
+//! bandwidth.
 
 use std::fs::File;
 use std::io;
@@ -16,23 +17,23 @@ use super::{ContentError, READ_BYTES};
 use crate::helper_threads::in_parallel;
 use crate::sparse::{HOLE_BYTES_MIN, write_sparse_at};
 
-/// Processes a piece of a file at an offset.
+/// A thread-safe callback that receives a piece of a file and its offset.
 pub(super) type Each<'a> = &'a (dyn Fn(&[u8], u64) -> Result<(), ContentError> + Sync);
 
-/// Processes the pieces of a range, one after the other.
+/// A callback that receives the pieces of a file range in order, with their offsets.
 type EachInOrder<'a> = dyn FnMut(&[u8], u64) -> Result<(), ContentError> + 'a;
 
-/// Returns whether a file of this length is hashed in parallel.
+/// Returns whether a file of this length should be hashed in parallel.
 pub(super) fn is_worthwhile(bytes: u64) -> bool {
     bytes >= PARALLEL_BYTES_MIN && GROUPED_FILE_SIZES.contains(&bytes)
 }
 
-/// Hashes the first `bytes` of a file, and passes each piece to `each`, in any order and from several threads.
+/// Hashes the first `bytes` of a file, and passes each piece to `on_piece`, in any order and from several threads.
 ///
 /// # Errors
-/// Returns any error from `each`, or an IO error such as `UnexpectedEof`.
-pub(super) fn hash(file: &File, bytes: u64, each: Each<'_>) -> Result<TreeHash, ContentError> {
-    let groups = for_each_range(bytes, &|range| read(file, range, each))?;
+/// Returns any error from `on_piece`, or an IO error such as `UnexpectedEof`.
+pub(super) fn hash(file: &File, bytes: u64, on_piece: Each<'_>) -> Result<TreeHash, ContentError> {
+    let groups = for_each_range(bytes, &|range| read(file, range, on_piece))?;
     Ok(TreeHash::from_groups(&groups.concat()))
 }
 
@@ -45,9 +46,9 @@ pub(crate) fn copy(from: &File, to: &File, bytes: u64) -> Result<(), ContentErro
     if ioctl_ficlone(to, from).is_ok() {
         return Ok(());
     }
-    if bytes > HOLE_BYTES_MIN as u64 && seek(from, SeekFrom::Hole(0)).is_ok_and(|at| at < bytes) {
-        read_pieces(from, 0..bytes, &mut |piece, at| {
-            Ok(write_sparse_at(to, piece, at).map(drop)?)
+    if bytes > HOLE_BYTES_MIN as u64 && seek(from, SeekFrom::Hole(0)).is_ok_and(|offset| offset < bytes) {
+        read_pieces(from, 0..bytes, &mut |piece, offset| {
+            Ok(write_sparse_at(to, piece, offset).map(drop)?)
         })?;
         return Ok(to.set_len(bytes)?);
     }
@@ -61,17 +62,18 @@ pub(crate) fn copy(from: &File, to: &File, bytes: u64) -> Result<(), ContentErro
 fn copy_range(from: &File, to: &File, range: Range<u64>) -> Result<(), ContentError> {
     let (mut read_at, mut write_at) = (range.start, range.start);
     while read_at < range.end {
-        let left = usize::try_from(range.end - read_at).unwrap_or(usize::MAX);
-        match copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), left) {
+        let bytes_left = usize::try_from(range.end - read_at).unwrap_or(usize::MAX);
+        match copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), bytes_left) {
             Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno @ (Errno::NOSPC | Errno::DQUOT | Errno::FBIG | Errno::IO)) => {
                 return Err(io::Error::from(errno).into());
             }
-            // `copy_file_range` is not supported between some file systems.
+            // Fall back to reading and writing, because `copy_file_range` does not work between
+            // some file systems.
             Err(_) => {
-                let write = |piece: &[u8], at| Ok(to.write_all_at(piece, at)?);
-                return read_pieces(from, read_at..range.end, &mut |piece, at| write(piece, at));
+                let write = |piece: &[u8], offset| Ok(to.write_all_at(piece, offset)?);
+                return read_pieces(from, read_at..range.end, &mut |piece, offset| write(piece, offset));
             }
         }
     }
@@ -95,16 +97,16 @@ fn for_each_range<T: Send>(
     .collect()
 }
 
-/// Reads a range and returns the hashes of its groups.
+/// Reads a file range and returns the hash of each 16 KiB group in it.
 fn read(
     file: &File,
     range: Range<u64>,
-    each: Each<'_>,
+    on_piece: Each<'_>,
 ) -> Result<Vec<ChainingValue>, ContentError> {
     let mut tree_hasher = TreeHasher::from_offset(range.start);
-    read_pieces(file, range, &mut |piece, at| {
+    read_pieces(file, range, &mut |piece, offset| {
         tree_hasher.update(piece);
-        each(piece, at)
+        on_piece(piece, offset)
     })?;
     Ok(tree_hasher.into_groups())
 }
@@ -112,17 +114,17 @@ fn read(
 fn read_pieces(
     file: &File,
     range: Range<u64>,
-    each: &mut EachInOrder<'_>,
+    on_piece: &mut EachInOrder<'_>,
 ) -> Result<(), ContentError> {
     let mut piece = vec![0; READ_BYTES];
-    let mut at = range.start;
-    while at < range.end {
-        let most = (range.end - at).min(READ_BYTES as u64) as usize;
-        match file.read_at(&mut piece[..most], at) {
+    let mut offset = range.start;
+    while offset < range.end {
+        let read_length = (range.end - offset).min(READ_BYTES as u64) as usize;
+        match file.read_at(&mut piece[..read_length], offset) {
             Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
             Ok(count) => {
-                each(&piece[..count], at)?;
-                at += count as u64;
+                on_piece(&piece[..count], offset)?;
+                offset += count as u64;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error.into()),
@@ -134,7 +136,8 @@ fn read_pieces(
 /// The minimum file size for using several threads. Hashing this much takes a hundred times longer
 /// than starting the threads.
 const PARALLEL_BYTES_MIN: u64 = 16 << 20;
-/// Threads per file. More would exceed the bandwidth of memory, and other files need threads as well.
+/// The maximum number of threads per file. More would be limited by memory bandwidth, and would
+/// compete with other files.
 const THREADS_MAX: usize = 4;
 
 #[cfg(test)]
@@ -147,23 +150,23 @@ mod tests {
     #[test]
     fn a_large_file_is_copied_whole_and_has_the_digest_and_pairs_that_it_has_in_one_go() {
         let dir = tempfile::tempdir().unwrap();
-        let [shared, other] =
+        let [parallel_store, sequential_store] =
             ["a", "b"].map(|name| ContentStore::open(&dir.path().join(name)).unwrap());
         let path = dir.path().join("file");
-        let least = PARALLEL_BYTES_MIN as usize;
-        for bytes in [least, least + 1, least + 3 * GROUP_BYTES as usize + 7] {
-            let contents: Vec<u8> = (0..bytes).map(|at| (at / 999) as u8).collect();
+        let threshold = PARALLEL_BYTES_MIN as usize;
+        for bytes in [threshold, threshold + 1, threshold + 3 * GROUP_BYTES as usize + 7] {
+            let contents: Vec<u8> = (0..bytes).map(|offset| (offset / 999) as u8).collect();
             fs::write(&path, &contents).unwrap();
-            let (digest, size) = shared.import(&path).unwrap();
+            let (digest, size) = parallel_store.import(&path).unwrap();
             assert_eq!(size, bytes as u64);
             assert_eq!(digest.0, *blake3::hash(&contents).as_bytes());
-            assert!(fs::read(shared.path(digest)).unwrap() == contents);
-            let mut writer = other.writer(size).unwrap();
+            assert!(fs::read(parallel_store.path(digest)).unwrap() == contents);
+            let mut writer = sequential_store.writer(size).unwrap();
             writer.write_all(&contents).unwrap();
             writer.finish(Some(digest)).unwrap();
-            let pairs = [&shared, &other].map(|store| fs::read(store.proof_path(digest)).unwrap());
+            let pairs = [&parallel_store, &sequential_store].map(|store| fs::read(store.proof_path(digest)).unwrap());
             assert!(pairs[0] == pairs[1], "{bytes} bytes");
-            assert!(shared.verify(digest).unwrap());
+            assert!(parallel_store.verify(digest).unwrap());
         }
     }
 
@@ -181,13 +184,13 @@ mod tests {
             .set_len(PARALLEL_BYTES_MIN - 1)
             .unwrap();
         let mut writer = store.writer(PARALLEL_BYTES_MIN).unwrap();
-        for read in [
+        for result in [
             source.copy_to(&mut writer, &|| ()),
             source.hash_without_check().map(drop),
         ] {
             assert!(
-                matches!(read, Err(ContentError::Changed { .. })),
-                "{read:?}"
+                matches!(result, Err(ContentError::Changed { .. })),
+                "{result:?}"
             );
         }
     }

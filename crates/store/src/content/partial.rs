@@ -1,8 +1,9 @@
 //! Files that arrive in parts, in any order, over several transfers if necessary.
 //!
-//! `partial/<digest>` holds the parts at their offsets, and `partial/<digest>.pairs` holds the
-//! hashes that verify them. Only verified parts are written. After a crash, the next transfer
-//! checks which groups are present.
+//! A file is divided into groups of 16 KiB, each made of 1 KiB BLAKE3 chunks. `partial/<digest>`
+//! holds the groups at their offsets, and `partial/<digest>.pairs` holds the hash pairs (the inner
+//! nodes of the hash tree) that verify them. Only verified data is written. After a crash, the next
+//! transfer checks which groups are present.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -40,15 +41,16 @@ pub struct Partial {
     contents: File,
     pairs: File,
     present: Mutex<ChunkRanges>,
-    /// The stamp after our last write, unless another process has written to the file. The mutex
-    /// also serializes writers, which would otherwise spin on the kernel's inode lock.
+    /// The file's metadata after our last write, or `None` if another process may have written to
+    /// it. The mutex also serializes writers, which would otherwise spin on the kernel's inode
+    /// lock.
     own_stamp: Mutex<Option<Stamp>>,
     /// Detects other writers. Without a watch, the complete file is hashed again.
     watch: Option<OpenWatch>,
     reservation: SpaceReservation,
 }
 
-/// Disk space reserved for bytes that are yet to come.
+/// Disk space reserved for data that has not arrived yet.
 #[derive(Debug)]
 struct SpaceReservation {
     left: AtomicU64,
@@ -57,12 +59,12 @@ struct SpaceReservation {
 }
 
 impl SpaceReservation {
-    /// Releases the reservation of `bytes` that have arrived.
+    /// Shrinks the reservation by `bytes`.
     fn release(&self, bytes: u64) {
-        let take = |left: u64| Some(left.saturating_sub(bytes));
-        let before = self.left.fetch_update(Relaxed, Relaxed, take);
-        let kept = bytes.min(before.unwrap_or_default());
-        self.all.fetch_sub(kept, Relaxed);
+        let subtract = |left: u64| Some(left.saturating_sub(bytes));
+        let before = self.left.fetch_update(Relaxed, Relaxed, subtract);
+        let released = bytes.min(before.unwrap_or_default());
+        self.all.fetch_sub(released, Relaxed);
     }
 }
 
@@ -77,7 +79,7 @@ impl Partial {
         self.tree
     }
 
-    /// The missing groups, as ranges in order.
+    /// Returns the missing groups as sorted ranges.
     pub fn missing(&self) -> Vec<Range<u64>> {
         let missing = ChunkRanges::all() - self.present().clone();
         let group = |chunk: &ChunkNum| chunk.0 >> GROUP_CHUNKS_LOG;
@@ -88,7 +90,8 @@ impl Partial {
         missing.boundaries().chunks(2).map(range).collect()
     }
 
-    /// Starts to write the groups `ranges` with their proofs. Several such streams may run at once.
+    /// Returns a writer that verifies and stores the groups in `ranges`. Several writers may run
+    /// concurrently.
     pub fn writer(self: &Arc<Self>, ranges: &[Range<u64>]) -> VerifiedWriter {
         let items = ResponseIter::new(self.tree.bao_tree(), self.tree.chunks(ranges));
         VerifiedWriter::new(Arc::clone(self), items)
@@ -109,11 +112,11 @@ impl Partial {
         mut offset: u64,
         mut slices: &mut [io::IoSlice<'_>],
     ) -> io::Result<()> {
-        let mut own_stamp = self
+        let mut last_write_stamp = self
             .own_stamp
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let is_own = own_stamp.is_some() && own_stamp.take() == stamp_of(&self.contents);
+        let is_unmodified = last_write_stamp.is_some() && last_write_stamp.take() == stamp_of(&self.contents);
         io::IoSlice::advance_slices(&mut slices, 0);
         while !slices.is_empty() {
             let count = rustix::io::pwritev(&self.contents, slices, offset)?;
@@ -123,22 +126,23 @@ impl Partial {
             offset += count as u64;
             io::IoSlice::advance_slices(&mut slices, count);
         }
-        // `truncate` needs no open file, so only the size can reveal it.
-        *own_stamp = is_own
+        // Also check the size, because `truncate` does not open the file, so the watch cannot see
+        // it.
+        *last_write_stamp = is_unmodified
             .then(|| stamp_of(&self.contents))
             .flatten()
             .filter(|stamp| stamp.size == self.tree.bytes);
         Ok(())
     }
 
-    /// Whether the file has had only verified writes, so that it need not be read again.
+    /// Returns whether nobody else has modified the file, so that it need not be hashed again.
     fn is_untouched(&self) -> bool {
-        let own_stamp = *self
+        let last_write_stamp = *self
             .own_stamp
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        own_stamp.is_some()
-            && own_stamp == stamp_of(&self.contents)
+        last_write_stamp.is_some()
+            && last_write_stamp == stamp_of(&self.contents)
             && self.watch.as_ref().is_some_and(OpenWatch::is_quiet)
     }
 
@@ -147,16 +151,16 @@ impl Partial {
         self.present().contains(&start)
     }
 
-    /// Reads the hash pair at byte offset `place`, if the pair is present.
-    pub(super) fn pair(&self, place: u64) -> io::Result<Option<[u8; PAIR_BYTES]>> {
+    /// Reads the hash pair at byte offset `offset`, if the pair is present.
+    pub(super) fn pair(&self, offset: u64) -> io::Result<Option<[u8; PAIR_BYTES]>> {
         let mut pair = [0; PAIR_BYTES];
-        self.pairs.read_exact_at(&mut pair, place)?;
+        self.pairs.read_exact_at(&mut pair, offset)?;
         Ok(pair.iter().any(|byte| *byte != 0).then_some(pair))
     }
 
-    /// Writes verified hash pairs at byte offset `place`.
-    pub(super) fn write_pairs(&self, place: u64, pairs: &[u8]) -> io::Result<()> {
-        self.pairs.write_all_at(pairs, place)
+    /// Writes verified hash pairs at byte offset `offset`.
+    pub(super) fn write_pairs(&self, offset: u64, pairs: &[u8]) -> io::Result<()> {
+        self.pairs.write_all_at(pairs, offset)
     }
 
     fn present(&self) -> MutexGuard<'_, ChunkRanges> {
@@ -170,7 +174,7 @@ impl Partial {
         *self.present() |= self.tree.run(&(group..group + 1));
     }
 
-    /// Records that `count` groups from chunk `start` on are written.
+    /// Records that `count` groups have been written, starting at chunk `start`.
     pub(super) fn mark_written(&self, start: ChunkNum, count: u64) {
         self.reservation.release(count * GROUP_BYTES);
         let first = start.0 >> GROUP_CHUNKS_LOG;
@@ -183,24 +187,25 @@ impl Partial {
         }
     }
 
-    /// Reads the groups and their pairs to find out which are present.
+    /// Verifies the data left by an earlier transfer, and marks the intact groups as present.
     fn verify_existing(&self) -> io::Result<()> {
-        // Expected hash of each node to come, if it is known.
-        let mut wanted = vec![Some(self.tree.root())];
+        // A stack with the expected hash of each unvisited node, or `None` if its parent could not
+        // be verified.
+        let mut expected_hashes = vec![Some(self.tree.root())];
         let mut group = vec![0; GROUP_BYTES as usize];
         for item in ResponseIter::new(self.tree.bao_tree(), ChunkRanges::all()) {
-            let hash = wanted.pop().flatten();
+            let hash = expected_hashes.pop().flatten();
             match item {
                 BaoChunk::Parent { node, is_root, .. } => {
-                    let place = self.tree.pair_offset(node).unwrap_or_default();
+                    let offset = self.tree.pair_offset(node).unwrap_or_default();
                     let pair = match hash {
-                        Some(_) => self.pair(place)?.map(split_pair),
+                        Some(_) => self.pair(offset)?.map(split_pair),
                         None => None,
                     };
                     let is_proved = |pair: &(Hash, Hash)| hash == Some(parent_hash(pair, is_root));
                     let pair = pair.filter(is_proved);
-                    wanted.push(pair.map(|(_, right)| right));
-                    wanted.push(pair.map(|(left, _)| left));
+                    expected_hashes.push(pair.map(|(_, right)| right));
+                    expected_hashes.push(pair.map(|(left, _)| left));
                 }
                 BaoChunk::Leaf {
                     start_chunk,
@@ -225,8 +230,9 @@ impl ContentStore {
     /// Starts receiving a file in parts, or resumes an earlier transfer.
     ///
     /// # Errors
-    /// Returns [`ContentError::Full`] if the disk has no space for the missing parts;
-    /// [`ContentError::Busy`] while another process receives them. Also fails on an IO error.
+    /// Returns [`ContentError::Full`] if the disk has no space for the missing parts, and
+    /// [`ContentError::Busy`] while another process is receiving the file. Also fails on an IO
+    /// error.
     pub fn open_partial(&self, tree: HashTree) -> Result<Partial, ContentError> {
         self.restore_reserve()?;
         let dir = open_or_create(&self.partial_dir())?;
@@ -238,12 +244,12 @@ impl ContentStore {
             });
         }
         let pairs = dir.open_private(&pairs_name)?;
-        let is_old = contents.metadata()?.len() == tree.bytes
+        let is_resumed = contents.metadata()?.len() == tree.bytes
             && pairs.metadata()?.len() == tree.pairs_bytes();
-        if !is_old {
+        if !is_resumed {
             for (file, bytes) in [(&contents, tree.bytes), (&pairs, tree.pairs_bytes())] {
-                // ext4 flushes a file that was truncated to zero when it is closed, even a new one, and the sync of a
-                // journal would wait for that. So only files with contents are truncated.
+                // Do not truncate a file that is already empty. ext4 flushes a file on close if it
+                // was truncated to zero, and a journal sync would have to wait for that flush.
                 if file.metadata()?.len() > 0 {
                     file.set_len(0)?;
                 }
@@ -251,20 +257,21 @@ impl ContentStore {
             }
         }
         let reservation = self.reserve_space(&contents, tree.bytes)?;
-        // On a network file system, each stamp would flush all writes to the server.
+        // Do not watch files on a network file system, where each `stat` would flush all writes to
+        // the server.
         let is_watched =
-            !is_old && !self.file_system().is_remote() && tree.bytes >= WATCHED_BYTES_MIN;
+            !is_resumed && !self.file_system().is_remote() && tree.bytes >= WATCHED_BYTES_MIN;
         let partial = Partial {
             watch: is_watched.then(|| OpenWatch::start(&contents)).flatten(),
             own_stamp: Mutex::new(is_watched.then(|| stamp_of(&contents)).flatten()),
-            is_new: !is_old,
+            is_new: !is_resumed,
             reservation,
             tree,
             contents,
             pairs,
             present: Mutex::new(ChunkRanges::empty()),
         };
-        if is_old {
+        if is_resumed {
             partial.verify_existing()?;
         }
         Ok(partial)
@@ -275,16 +282,17 @@ impl ContentStore {
     fn reserve_space(&self, file: &File, bytes: u64) -> io::Result<SpaceReservation> {
         let disk = rustix::fs::fstatvfs(file)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        // A file system with zero blocks does not know its size.
+        // Skip the check if the file system reports zero blocks, which means that its size is
+        // unknown.
         let is_known = disk.f_blocks > 0;
-        let left = bytes.saturating_sub(file.metadata()?.blocks().saturating_mul(BLOCK_BYTES));
+        let missing_bytes = bytes.saturating_sub(file.metadata()?.blocks().saturating_mul(BLOCK_BYTES));
         let reservation = SpaceReservation {
-            left: AtomicU64::new(left),
+            left: AtomicU64::new(missing_bytes),
             all: Arc::clone(&self.reserved_bytes),
         };
-        let others = self.reserved_bytes.fetch_add(left, Relaxed);
-        let wanted = left.saturating_add(others).saturating_add(SPACE_LEFT_BYTES);
-        if is_known && left > 0 && wanted > free {
+        let already_reserved = self.reserved_bytes.fetch_add(missing_bytes, Relaxed);
+        let required_bytes = missing_bytes.saturating_add(already_reserved).saturating_add(SPACE_LEFT_BYTES);
+        if is_known && missing_bytes > 0 && required_bytes > free {
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(reservation)
@@ -351,21 +359,22 @@ impl ContentStore {
         Ok(())
     }
 
-    /// Removes partial contents that no process receives and that have not grown for `age`.
+    /// Removes partial files that are not being received and have not been written for `age`.
+    /// Returns their number.
     pub(super) fn remove_old_partials(&self, age: Duration) -> io::Result<u64> {
         let mut newest: BTreeMap<PathBuf, SystemTime> = BTreeMap::new();
         let dir = DirFd::open(&self.partial_dir())?;
         for entry in fs::read_dir(dir.path())? {
             let entry = entry?;
             let path = entry.path().with_extension("");
-            let written = entry.metadata()?.modified()?;
-            let known = newest.entry(path).or_insert(written);
-            *known = written.max(*known);
+            let modified = entry.metadata()?.modified()?;
+            let latest = newest.entry(path).or_insert(modified);
+            *latest = modified.max(*latest);
         }
         let mut removed = 0;
-        for (path, written) in newest {
-            let is_old = written.elapsed().is_ok_and(|elapsed| elapsed > age);
-            let is_free = || match SourceFile::open(&path, OFlags::NOFOLLOW | OFlags::NONBLOCK) {
+        for (path, modified) in newest {
+            let is_old = modified.elapsed().is_ok_and(|elapsed| elapsed > age);
+            let is_unlocked = || match SourceFile::open(&path, OFlags::NOFOLLOW | OFlags::NONBLOCK) {
                 Ok(source) => try_lock(&source.file),
                 // Only a regular file can have a transfer in progress.
                 Err(ContentError::NotAFile { .. }) => Ok(true),
@@ -374,7 +383,7 @@ impl ContentStore {
                 }
                 Err(error) => Err(io::Error::other(error)),
             };
-            if is_old && is_free()? {
+            if is_old && is_unlocked()? {
                 fs::remove_file(path.with_extension(PAIRS)).ok();
                 fs::remove_file(&path).ok();
                 removed += 1;
@@ -385,10 +394,10 @@ impl ContentStore {
 }
 
 fn stamp_of(file: &File) -> Option<Stamp> {
-    file.metadata().ok().map(|found| Stamp::of(&found))
+    file.metadata().ok().map(|metadata| Stamp::of(&metadata))
 }
 
-/// File names of the contents and the pairs.
+/// Returns the names of the data file and the hash pair file.
 fn partial_names(digest: Digest) -> [String; 2] {
     [digest.to_string(), format!("{digest}.{PAIRS}")]
 }
@@ -418,12 +427,12 @@ pub(super) fn leaf_hash(start: ChunkNum, bytes: &[u8], is_root: bool) -> Hash {
     Hash::from_bytes(hasher.finalize_non_root())
 }
 
-/// Smaller files are simply hashed again, because a user has few inotify instances and closing one
-/// takes milliseconds.
+/// The minimum file size for an `OpenWatch`. Smaller files are simply hashed again, because a user
+/// has few inotify instances and closing one takes milliseconds.
 const WATCHED_BYTES_MIN: u64 = 32 << 20;
 /// Free space that transfers leave for other writes, such as the few lines that a task prints.
 const SPACE_LEFT_BYTES: u64 = 1 << 20;
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
-/// File name extension of a file of pairs.
+/// The extension of the hash pair file.
 const PAIRS: &str = "pairs";

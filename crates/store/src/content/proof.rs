@@ -1,9 +1,10 @@
 //! Reads parts of a stored file, each with its own proof.
 //!
-//! BLAKE3 is a hash tree, so the hash pairs between a part and the root prove that the part belongs
-//! to the digest. Large files are transferred as parts with these proofs, in the bao format with
-//! groups of 16 KiB. As a result, corruption is detected within one group, an interrupted transfer
-//! can resume, and parts can be forwarded before the rest has arrived.
+//! BLAKE3 is a hash tree, in which each parent node is a pair of child hashes. The pairs between a
+//! part and the root prove that the part belongs to the digest. Large files are transferred with
+//! these proofs, in the bao format, in units (groups) of 16 KiB. As a result, corruption is
+//! detected within one group, an interrupted transfer can resume, and parts can be forwarded before
+//! the rest has arrived.
 //!
 //! An object's hash pairs are computed on first use and stored in `proofs/a/<digest>`, at 64 bytes
 //! per group.
@@ -53,8 +54,8 @@ impl HashTree {
 
     /// Returns the chunks of the groups in `ranges`, excluding chunks past the end of the file.
     pub(super) fn chunks(&self, ranges: &[Range<u64>]) -> ChunkRanges {
-        let within = |range: &&Range<u64>| range.start < range.end.min(self.groups());
-        let runs = ranges.iter().filter(within).map(|range| self.run(range));
+        let is_in_file = |range: &&Range<u64>| range.start < range.end.min(self.groups());
+        let runs = ranges.iter().filter(is_in_file).map(|range| self.run(range));
         runs.fold(ChunkRanges::empty(), |chunks, run| chunks | run)
     }
 
@@ -69,7 +70,8 @@ impl HashTree {
         }
     }
 
-    /// Returns the offset of the pair of `node` in a file of pairs; `None` for nodes within a group.
+    /// Returns where the hash pair for `node` is in the proof file, or `None` for a node inside a
+    /// group.
     pub(super) fn pair_offset(&self, node: TreeNode) -> Option<u64> {
         Some(self.bao_tree().pre_order_offset(node)? * PAIR_BYTES as u64)
     }
@@ -121,21 +123,21 @@ impl PartsReader {
         self.next.is_none()
     }
 
-    /// Reads at least `least` bytes and at most one group more. Returns fewer bytes, possibly none,
+    /// Reads at least `bytes_min` bytes and at most one group more. Returns fewer bytes, possibly none,
     /// at the end of the stream or if the next part has not arrived yet.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
-    pub fn read(&mut self, least: usize) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::with_capacity(least + GROUP_BYTES as usize);
+    pub fn read(&mut self, bytes_min: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(bytes_min + GROUP_BYTES as usize);
         let mut batch = ReadBatch::default();
-        while bytes.len() < least
+        while bytes.len() < bytes_min
             && let Some(item) = &self.next
         {
             match item {
                 BaoChunk::Parent { node, .. } => {
-                    let place = self.tree.pair_offset(*node).unwrap_or_default();
-                    let Some(pair) = self.source.pair(place)? else {
+                    let offset = self.tree.pair_offset(*node).unwrap_or_default();
+                    let Some(pair) = self.source.pair(offset)? else {
                         break;
                     };
                     bytes.extend_from_slice(&pair);
@@ -146,11 +148,11 @@ impl PartsReader {
                     if !self.source.has(*start_chunk) {
                         break;
                     }
-                    let at = bytes.len();
-                    bytes.resize(at + size, 0);
-                    if !batch.add(start_chunk.to_bytes(), at..at + size) {
+                    let position = bytes.len();
+                    bytes.resize(position + size, 0);
+                    if !batch.add(start_chunk.to_bytes(), position..position + size) {
                         batch.fill(self.source.contents(), &mut bytes)?;
-                        batch.add(start_chunk.to_bytes(), at..at + size);
+                        batch.add(start_chunk.to_bytes(), position..position + size);
                     }
                 }
             }
@@ -173,8 +175,8 @@ impl PartsReader {
             let BaoChunk::Parent { node, .. } = item else {
                 continue;
             };
-            let place = self.tree.pair_offset(node).unwrap_or_default();
-            match self.source.pair(place)? {
+            let offset = self.tree.pair_offset(node).unwrap_or_default();
+            match self.source.pair(offset)? {
                 Some(pair) => pairs.extend_from_slice(&pair),
                 None => return Ok(None),
             }
@@ -184,10 +186,10 @@ impl PartsReader {
 }
 
 impl PartsSource {
-    fn pair(&mut self, place: u64) -> io::Result<Option<[u8; PAIR_BYTES]>> {
+    fn pair(&mut self, offset: u64) -> io::Result<Option<[u8; PAIR_BYTES]>> {
         match self {
-            PartsSource::Object { pairs, .. } => pairs.pair(place).map(Some),
-            PartsSource::Partial(partial) => partial.pair(place),
+            PartsSource::Object { pairs, .. } => pairs.pair(offset).map(Some),
+            PartsSource::Partial(partial) => partial.pair(offset),
         }
     }
 
@@ -206,7 +208,7 @@ impl PartsSource {
     }
 }
 
-/// A file of pairs with a read cache, since pairs are read almost in order.
+/// A proof file with a read-ahead buffer, because pairs are read almost sequentially.
 #[derive(Debug)]
 struct PairCache {
     file: File,
@@ -215,17 +217,17 @@ struct PairCache {
 }
 
 impl PairCache {
-    fn pair(&mut self, place: u64) -> io::Result<[u8; PAIR_BYTES]> {
-        let is_here = place >= self.begins
-            && place + PAIR_BYTES as u64 <= self.begins + self.bytes.len() as u64;
-        if !is_here {
-            self.begins = place;
+    fn pair(&mut self, offset: u64) -> io::Result<[u8; PAIR_BYTES]> {
+        let is_cached = offset >= self.begins
+            && offset + PAIR_BYTES as u64 <= self.begins + self.bytes.len() as u64;
+        if !is_cached {
+            self.begins = offset;
             self.bytes.resize(CACHE_BYTES, 0);
-            let count = self.file.read_at(&mut self.bytes, place)?;
+            let count = self.file.read_at(&mut self.bytes, offset)?;
             self.bytes.truncate(count);
         }
-        let at = (place - self.begins) as usize;
-        let pair = self.bytes.get(at..at + PAIR_BYTES);
+        let position = (offset - self.begins) as usize;
+        let pair = self.bytes.get(position..position + PAIR_BYTES);
         let pair = pair.and_then(|pair| pair.try_into().ok());
         pair.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
@@ -242,26 +244,26 @@ struct ReadBatch {
 impl ReadBatch {
     /// Adds the buffer range for the group at file offset `offset`. Returns false if the batch is
     /// full or the group does not follow the previous group.
-    fn add(&mut self, offset: u64, place: Range<usize>) -> bool {
+    fn add(&mut self, offset: u64, buffer_range: Range<usize>) -> bool {
         if self.places.is_empty() {
             (self.begins, self.bytes) = (offset, 0);
         }
-        let follows = offset == self.begins + self.bytes && self.places.len() < BATCH_GROUPS_MAX;
-        if follows {
-            self.bytes += place.len() as u64;
-            self.places.push(place);
+        let fits = offset == self.begins + self.bytes && self.places.len() < BATCH_GROUPS_MAX;
+        if fits {
+            self.bytes += buffer_range.len() as u64;
+            self.places.push(buffer_range);
         }
-        follows
+        fits
     }
 
     fn fill(&mut self, contents: &File, bytes: &mut [u8]) -> io::Result<()> {
-        let (mut left, mut at) = (bytes, 0);
+        let (mut remaining, mut position) = (bytes, 0);
         let mut slices = Vec::with_capacity(self.places.len());
-        for place in self.places.drain(..) {
-            let (_, rest) = left.split_at_mut(place.start - at);
-            let (slice, rest) = rest.split_at_mut(place.len());
+        for buffer_range in self.places.drain(..) {
+            let (_, rest) = remaining.split_at_mut(buffer_range.start - position);
+            let (slice, rest) = rest.split_at_mut(buffer_range.len());
             slices.push(IoSliceMut::new(slice));
-            (left, at) = (rest, place.end);
+            (remaining, position) = (rest, buffer_range.end);
         }
         let (mut offset, mut slices) = (self.begins, &mut slices[..]);
         let end = self.begins + self.bytes;
@@ -279,9 +281,9 @@ impl ReadBatch {
 }
 
 impl ContentStore {
-    /// Starts to read the groups `ranges` of an object with their proofs.
+    /// Opens a reader for the object's groups in `ranges`, with their proofs.
     ///
-    /// When parts of an object are first requested, all of it is read once, and its pairs are stored.
+    /// If the object's hash pairs are not stored yet, this reads the whole object to compute them.
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if the object is missing, and [`ContentError::WrongDigest`]
@@ -293,8 +295,9 @@ impl ContentStore {
     ) -> Result<PartsReader, ContentError> {
         let (mut contents, mut tree, mut pairs) = self.open_with_pairs(digest)?;
         if pairs.is_none() {
-            let _alone = self.proof_lock.lock();
-            // Another thread may have computed the pairs, or found the object corrupt.
+            let _guard = self.proof_lock.lock();
+            // Check again under the lock, because another thread may have computed the pairs or
+            // removed a corrupt object.
             (contents, tree, pairs) = self.open_with_pairs(digest)?;
             if pairs.is_none() {
                 pairs = Some(self.compute_pairs(&contents, tree)?);
@@ -320,7 +323,7 @@ impl ContentStore {
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
         let pairs = match SourceFile::open(&self.proof_path(digest), flags) {
             Ok(pairs) => (pairs.stamp.size == tree.pairs_bytes()).then_some(pairs.file),
-            // Anything but a regular file is replaced.
+            // Treat anything but a regular file as missing, so that it gets replaced.
             Err(ContentError::NotAFile { .. }) => None,
             Err(ContentError::Disk(error)) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
@@ -328,7 +331,7 @@ impl ContentStore {
         Ok((source.file, tree, pairs))
     }
 
-    /// Computes the pairs of an object from its bytes.
+    /// Hashes an object and writes its proof file.
     fn compute_pairs(&self, contents: &File, tree: HashTree) -> Result<File, ContentError> {
         let temp = TempFile::create(&self.temp_dir())?;
         let reader = io::BufReader::with_capacity(READ_BYTES, contents);
@@ -349,7 +352,7 @@ impl ContentStore {
     }
 }
 
-/// The file of pairs that is being written.
+/// A proof file that is being written.
 struct PairsFile<'a> {
     tree: HashTree,
     file: &'a File,
@@ -357,13 +360,13 @@ struct PairsFile<'a> {
 
 impl OutboardMut for PairsFile<'_> {
     fn save(&mut self, node: TreeNode, (left, right): &(Hash, Hash)) -> io::Result<()> {
-        let Some(place) = self.tree.pair_offset(node) else {
+        let Some(offset) = self.tree.pair_offset(node) else {
             return Ok(());
         };
         let mut pair = [0; PAIR_BYTES];
         pair[..32].copy_from_slice(left.as_bytes());
         pair[32..].copy_from_slice(right.as_bytes());
-        self.file.write_all_at(&pair, place)
+        self.file.write_all_at(&pair, offset)
     }
 
     fn sync(&mut self) -> io::Result<()> {
@@ -373,13 +376,13 @@ impl OutboardMut for PairsFile<'_> {
 
 /// The base-2 logarithm of the number of chunks in a group. A BLAKE3 chunk has 1 024 bytes.
 pub(super) const GROUP_CHUNKS_LOG: u8 = 4;
-/// Bytes of a pair of hashes.
+/// The size of a hash pair.
 pub(super) const PAIR_BYTES: usize = 64;
-/// Bytes of pairs that are read at once.
+/// The size of the `PairCache` buffer.
 const CACHE_BYTES: usize = 16 << 10;
-/// Groups that are read at once: half a mebibyte.
+/// The maximum number of groups per `preadv` call (512 KiB).
 const BATCH_GROUPS_MAX: usize = 32;
-/// Permissions of a file of pairs, which only its owner needs.
+/// The permissions of a proof file, which only its owner reads.
 pub(super) const PROOF_MODE: u32 = 0o400;
 
 const _: () = assert!(

@@ -1,6 +1,7 @@
 //! Replays the redo log that a daemon of release 0.5 or earlier leaves after a crash.
 //!
-//! Those daemons synced a second copy of small files, in files named `redo-NAME`.
+//! Those releases made small files durable by appending a second copy to log segments named
+//! `redo-NAME`.
 //!
 //! An entry consists of a digest, a four-byte little-endian length and the file's bytes. The digest
 //! also serves as the entry's checksum.
@@ -18,8 +19,8 @@ use crate::disk;
 impl ContentStore {
     /// Restores and syncs the files in an earlier process's redo log, and removes the log.
     ///
-    /// Files that the process had deleted reappear, and are deleted again because no record refers
-    /// to them.
+    /// Files that the earlier process had deleted reappear. They are deleted again later, because
+    /// no journal record refers to them.
     ///
     /// # Errors
     /// Fails if a file cannot be read or written. The rest of the log is kept.
@@ -37,9 +38,10 @@ impl ContentStore {
 
     fn replay_segment(&self, path: &Path) -> Result<(), ContentError> {
         let mut segment = BufReader::new(File::open(path)?);
-        let mut logged = BTreeSet::new();
+        let mut digests = BTreeSet::new();
         while let Some((digest, contents)) = read_entry(&mut segment)? {
-            // An entry of the last batch may be torn. No record names its file.
+            // Skip an entry that was torn by the crash. This is safe, because no journal record
+            // refers to it yet.
             if blake3::hash(&contents).as_bytes() != &digest.0 {
                 continue;
             }
@@ -48,9 +50,9 @@ impl ContentStore {
                 writer.write_all(&contents)?;
                 writer.finish(Some(digest))?;
             }
-            logged.insert(digest);
+            digests.insert(digest);
         }
-        self.sync_files(self.with_stamps(logged))
+        self.sync_files(self.with_stamps(digests))
     }
 }
 
@@ -76,7 +78,7 @@ fn read_entry(segment: &mut impl Read) -> io::Result<Option<(Digest, Vec<u8>)>> 
 
 /// The file name prefix of the log's segments.
 const PREFIX: &str = "redo-";
-/// The largest file in the log.
+/// The maximum size of a file in the log.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 #[cfg(test)]
@@ -93,18 +95,18 @@ mod tests {
             ]
             .concat()
         };
-        let whole = [b"one", b"two"].map(entry).concat();
-        for length in 0..=whole.len() {
+        let full_log = [b"one", b"two"].map(entry).concat();
+        for length in 0..=full_log.len() {
             let dir = tempfile::tempdir().unwrap();
             let (store, path) = (
                 ContentStore::open(dir.path()).unwrap(),
                 dir.path().join("redo-1"),
             );
-            fs::write(&path, [&whole[..length], &[0; 7]].concat()).unwrap();
+            fs::write(&path, [&full_log[..length], &[0; 7]].concat()).unwrap();
 
             store.replay_redo_log().unwrap();
 
-            assert_eq!(store.list().count(), 2 * length / whole.len());
+            assert_eq!(store.list().count(), 2 * length / full_log.len());
             assert!(!path.exists());
         }
     }

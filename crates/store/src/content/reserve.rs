@@ -1,9 +1,10 @@
-//! Reserves space for the journal on a store's disk (X11).
+//! Reserves disk space for the journal, so that stored files can never fill the disk permanently
+//! (guarantee X11).
 //!
-//! A file is deleted only after the record that releases it is written. If files filled the disk,
-//! that record could never be written. A ballast file therefore reserves some space, which also
-//! works under a quota. The ballast is released when the journal needs the space, and the store
-//! accepts no files until the ballast is restored.
+//! A stored file is deleted only after a journal record says that it is no longer needed. On a full
+//! disk, that record could never be written. A placeholder file, the reserve, therefore occupies
+//! some space, which also works under a quota. The reserve is deleted when the journal needs the
+//! space, and the store accepts no new files until it has been recreated.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,7 +15,7 @@ use crate::Durability;
 use crate::file_system::fill;
 
 impl ContentStore {
-    /// Frees the space that is kept for the journal. Returns whether there was any.
+    /// Deletes the reserve so that the journal can use its space. Returns whether it existed.
     pub fn release_reserve(&self) -> bool {
         let mut has_reserve = self
             .has_reserve
@@ -24,7 +25,8 @@ impl ContentStore {
         fs::remove_file(self.root.join(FILE_NAME)).is_ok()
     }
 
-    /// Lends the reserved space to `work`, which frees more than it takes. New files wait meanwhile.
+    /// Deletes the reserve and runs `work`, which must free more space than it uses. Writers of new
+    /// files block until `work` returns.
     pub(super) fn without_reserve<T>(&self, work: impl FnOnce() -> T) -> T {
         let mut has_reserve = super::lock(&self.has_reserve);
         *has_reserve = false;
@@ -32,8 +34,8 @@ impl ContentStore {
         work()
     }
 
-    /// Creates the ballast file, unless it exists or the store is unsynced and so has no durable
-    /// journal.
+    /// Recreates the reserve if it is missing. An unsynced store needs none, because it has no
+    /// durable journal.
     pub(super) fn restore_reserve(&self) -> io::Result<()> {
         let mut has_reserve = self
             .has_reserve
@@ -42,11 +44,12 @@ impl ContentStore {
         if self.durability == Durability::Synced && !*has_reserve {
             let path = self.root.join(FILE_NAME);
             match File::create_new(&path) {
-                // The store's directory was removed. The next write recreates it.
+                // Skip the reserve for now if the store's directory was removed. The next write
+                // recreates the directory.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                created => {
-                    fill(&created?, RESERVE_BYTES).inspect_err(|_| drop(fs::remove_file(&path)))?
+                create_result => {
+                    fill(&create_result?, RESERVE_BYTES).inspect_err(|_| drop(fs::remove_file(&path)))?
                 }
             }
             *has_reserve = true;
@@ -57,5 +60,5 @@ impl ContentStore {
 
 const FILE_NAME: &str = "reserve";
 
-/// Enough space for the records that release roughly ten thousand files.
+/// Enough space for the journal records that release about 10,000 files.
 const RESERVE_BYTES: usize = 256 << 10;

@@ -1,13 +1,14 @@
-//! Seals: time stamps that prove that a file was not written to since it was hashed.
+//! Seals: special timestamps that show that a file has not been modified since it was hashed.
 //!
 //! After hashing a file, the store sets its modification time to one second ago, with nanoseconds
 //! derived from the file's contents. This time is the seal. A later write updates the time, which
 //! breaks the seal except in one case in a billion. Because the seal is part of the file, processes
 //! that share the file hash it only once.
 //!
-//! Disk corruption does not change the time, so a daemon breaks all seals when it starts. Copies
-//! are not synced, so seals do not survive a reboot. Seals are not used on file systems with
-//! coarser timestamps.
+//! Disk corruption does not change the time, so a daemon breaks all seals when it starts. Seals
+//! also become invalid on reboot, because unsynced data may have been lost. They are not used on
+//! file systems without nanosecond timestamps. A file that must keep the user's modification time
+//! gets an attribute seal instead; see `user_attributes`.
 
 use std::fs::File;
 use std::io;
@@ -29,7 +30,8 @@ impl ContentStore {
     /// for writing.
     pub(super) fn seal(&self, file: &File, digest: Digest) {
         if self.can_seal.load(Relaxed) && !matches!(seal(file, digest), Ok(true)) {
-            // More attempts would only change the stamp, and processes that remember it would read the file again.
+            // Stop sealing after a failure. Further attempts would only change modification times,
+            // which makes other processes hash the files again.
             self.can_seal.store(false, Relaxed);
         }
     }
@@ -47,8 +49,8 @@ impl ContentStore {
         for usage in [FileUse::Data, FileUse::Program] {
             let path = self.path_for(stored.digest, usage);
             if File::open(&path).is_ok_and(|file| matches!(unseal_attributes(&file), Ok(true))) {
-                // Keep the modification time, which is that of the user's original and visible to
-                // tasks.
+                // Leave the modification time alone, because it comes from the user's original file
+                // and tasks can see it.
                 continue;
             }
             match utimensat(CWD, path, &file_times(second, 0), AtFlags::SYMLINK_NOFOLLOW) {
@@ -61,7 +63,7 @@ impl ContentStore {
         Ok(())
     }
 
-    /// Reads a file of a store and seals it if its contents have this digest. Returns its stamp.
+    /// Hashes a stored file and seals it if it matches `digest`. Returns its metadata.
     ///
     /// # Errors
     /// Returns [`ContentError::WrongDigest`] if the file is corrupt. Also fails on an IO error.
@@ -72,7 +74,8 @@ impl ContentStore {
     ) -> Result<Stamp, ContentError> {
         let has_attributes = attribute_seal(&source.file, digest)? != AttributeSeal::None;
         if self.can_seal.load(Relaxed) && !has_attributes {
-            // From now on any write changes the time, even within the same tick of the clock.
+            // Backdate the file first, so that a write during hashing changes the time even within
+            // the same clock tick.
             set_modified_time(&source.file, one_second_ago(), 0)?;
             source.stamp = Stamp::of(&source.file.metadata()?);
         }
@@ -95,7 +98,7 @@ impl ContentStore {
 }
 
 impl SourceFile {
-    /// Returns whether a seal proves that an object has these contents.
+    /// Returns whether the file has a valid seal for `digest`.
     pub(super) fn is_sealed(&self, digest: Digest) -> bool {
         is_sealed(&self.stamp, digest)
             || matches!(attribute_seal(&self.file, digest), Ok(AttributeSeal::Valid))
@@ -133,20 +136,20 @@ fn file_times(second: i64, nanoseconds: u32) -> Timestamps {
     }
 }
 
-/// A time that no later write can set, in seconds since 1970.
+/// Returns the Unix time one second ago, which no later write can produce.
 fn one_second_ago() -> i64 {
     let now = UNIX_EPOCH.elapsed();
     now.map_or(0, |now| now.as_secs().saturating_sub(1)) as i64
 }
 
-/// Returns whether a file with this stamp was sealed with these contents and not written to since.
+/// Returns whether the modification time in `stamp` is a valid seal for `digest`.
 pub(super) fn is_sealed(stamp: &Stamp, digest: Digest) -> bool {
     let second = stamp.mtime_ns.div_euclid(SECOND_NS) as i64;
     let expected = nanoseconds(digest, stamp.size, second);
     expected.map(i128::from) == Some(stamp.mtime_ns.rem_euclid(SECOND_NS))
 }
 
-/// The nanoseconds of a seal; `None` if the machine's boot identifier is unknown.
+/// Computes the nanosecond part of a seal. Returns `None` if the boot ID is unavailable.
 fn nanoseconds(digest: Digest, size: u64, second: i64) -> Option<u32> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(BOOT_ID.as_deref()?);

@@ -1,5 +1,5 @@
-//! The format of the segments that hold a store's small contents. `crates/store/README.md`
-//! specifies it.
+//! The on-disk format of segments, the append-only files that each hold many of a store's small
+//! objects. `crates/store/README.md` specifies the format.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -29,7 +29,7 @@ impl EntryLocation {
         u64::from(self.offset) + self.entry_bytes()
     }
 
-    /// Reads the entry's contents. Returns `None` if they are cut off or do not match `digest`.
+    /// Reads the entry's contents. Returns `None` if they are truncated or do not match `digest`.
     pub(super) fn read(self, segment: &File, digest: Digest) -> io::Result<Option<Vec<u8>>> {
         let mut contents = vec![0; self.length as usize];
         match segment.read_exact_at(&mut contents, self.end() - u64::from(self.length)) {
@@ -41,7 +41,7 @@ impl EntryLocation {
             {
                 Ok(None)
             }
-            read => read.map(|()| (digest_of(&contents) == digest).then_some(contents)),
+            result => result.map(|()| (digest_of(&contents) == digest).then_some(contents)),
         }
     }
 }
@@ -57,7 +57,7 @@ pub(super) fn encode_entry(digest: Digest, contents: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(contents);
 }
 
-/// Returns the intact entries of a segment. After damage, the scan continues at the next entry.
+/// Returns a segment's intact entries, skipping over damaged data.
 pub(super) fn scan(file: &File, segment: u64) -> io::Result<Vec<(Digest, EntryLocation)>> {
     let mut bytes = Vec::new();
     file.take(4 * SEGMENT_BYTES).read_to_end(&mut bytes)?;
@@ -108,7 +108,6 @@ pub(super) fn segment_path(root: &Path, number: u64) -> PathBuf {
     root.join(format!("{PREFIX}{number}"))
 }
 
-/// What a process may do with a segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
     Read,
@@ -124,11 +123,11 @@ pub(super) fn open_segment(root: &Path, number: u64, access: Access) -> io::Resu
         .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
     match options.open(segment_path(root, number)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        opened => opened.map(Some),
+        result => result.map(Some),
     }
 }
 
-/// A segment is closed when it reaches this length. A compaction copies at most this much.
+/// The size at which a new segment is started. It also bounds how much one compaction copies.
 pub(super) const SEGMENT_BYTES: u64 = 8 << 20;
 pub(super) const HEADER_BYTES: usize = 40;
 const MAGIC: &[u8; 4] = b"MSe1";

@@ -1,11 +1,13 @@
-//! Append-only files that hold a store's small contents, with an index in memory.
+//! Segments: append-only files that each hold many of a store's small objects, with an in-memory
+//! index.
 //!
-//! On a cluster's file system, each create, rename and sync takes milliseconds. A batch of small
-//! contents therefore costs one write, and one sync if a journal record refers to it.
+//! On a cluster file system, each create, rename and sync takes milliseconds, so one file per
+//! object would be slow. With segments, a batch of small objects costs one write, plus one sync if
+//! a journal record refers to it.
 //!
-//! A removal only changes the index. A compaction later copies a segment's live entries to the
-//! newest segment, and deletes the old segment. Until then, a restart finds removed contents again,
-//! and the daemon treats them like any other file that no record refers to.
+//! Removing an object only changes the index. A compaction later copies a segment's live entries to
+//! the newest segment, and deletes the old segment. Until then, removed objects reappear after a
+//! restart, and the daemon treats them like any other file that no journal record refers to.
 
 mod compact;
 
@@ -28,15 +30,15 @@ use crate::publish::{Durability, flush, sync};
 
 pub use compact::CompactionNeed;
 
-/// The segments of a store, as its owner sees them.
+/// A store's segments. Only the process that owns the store has this value.
 #[derive(Debug)]
 pub(super) struct Segments {
     root: PathBuf,
     durability: Durability,
     /// Never held during file IO, so an event loop may take this lock.
     index: Mutex<Index>,
-    /// Held while segments are written or synced. The kernel reports a failed write only once, and
-    /// the caller that made the write has to see it.
+    /// Held while segments are written or synced. The kernel reports a failed write only once, so
+    /// without the lock another thread could consume the writer's error.
     appender: Mutex<Appender>,
     /// Recently used segments, newest first.
     open_files: Mutex<VecDeque<(u64, Arc<File>)>>,
@@ -53,7 +55,7 @@ struct Segment {
     bytes: u64,
     live_bytes: u64,
     synced_bytes: u64,
-    /// The digests that were appended, including removed contents.
+    /// The digests of all appended entries, including removed ones.
     digests: Vec<Digest>,
     /// Whether a sync has failed or the file was deleted. The segment's entries then have to be
     /// copied, because a second sync would succeed without writing them.
@@ -68,7 +70,7 @@ struct Appender {
     file: Option<Arc<File>>,
 }
 
-/// The result of reading contents.
+/// The result of reading an object.
 pub(super) enum Lookup {
     Found(Vec<u8>),
     Absent,
@@ -85,8 +87,8 @@ impl Segments {
                 continue;
             };
             let bytes = file.metadata()?.len();
-            // A killed process may have left entries in the page cache. They must be durable before
-            // a compaction deletes another copy.
+            // Sync the segment, because a killed process may have left entries only in the page
+            // cache. They must be durable before a compaction deletes their older copies.
             let is_broken = durability == Durability::Synced && disk::sync_data(&file).is_err();
             let synced_bytes = if is_broken { 0 } else { bytes };
             index.segments.insert(
@@ -120,7 +122,7 @@ impl Segments {
         lock(&self.index).entries.get(&digest).copied()
     }
 
-    /// Returns the digests and lengths of all contents.
+    /// Returns the digest and length of every object.
     pub(super) fn list(&self) -> BTreeMap<Digest, u64> {
         lock(&self.index)
             .entries
@@ -129,19 +131,19 @@ impl Segments {
             .collect()
     }
 
-    /// Removes contents from the index, and returns whether they were there.
+    /// Removes an object from the index, and returns whether it was present.
     pub(super) fn remove(&self, digest: Digest) -> bool {
         lock(&self.index).remove(digest)
     }
 
-    /// Reads and verifies contents.
+    /// Reads and verifies an object.
     pub(super) fn read(&self, digest: Digest) -> io::Result<Lookup> {
         while let Some(location) = self.locate(digest) {
-            let read = self.read_at(digest, location);
+            let result = self.read_at(digest, location);
             let mut index = lock(&self.index);
-            match read {
+            match result {
                 Ok(Some(contents)) => return Ok(Lookup::Found(contents)),
-                // A compaction has moved the entry during the read.
+                // Retry, because a compaction moved the entry during the read.
                 _ if index.entries.get(&digest) != Some(&location) => {}
                 Ok(None) => {
                     index.remove(digest);
@@ -153,17 +155,18 @@ impl Segments {
         Ok(Lookup::Absent)
     }
 
-    /// Appends verified contents. After an error, some of them may have been stored.
+    /// Appends objects that the caller has verified. After an error, some of them may have been
+    /// stored.
     pub(super) fn append(&self, files: &[(Digest, &[u8])]) -> io::Result<()> {
         let mut appender = lock(&self.appender);
-        let (mut new, mut seen) = (Vec::new(), BTreeSet::new());
+        let (mut new_files, mut seen) = (Vec::new(), BTreeSet::new());
         for file in files {
-            // An existing entry stays, because a record may rely on its sync.
+            // Do not replace an intact entry, because a journal record may rely on it being synced.
             if seen.insert(file.0) && !matches!(self.read(file.0)?, Lookup::Found(_)) {
-                new.push(*file);
+                new_files.push(*file);
             }
         }
-        let mut rest = &new[..];
+        let mut rest = &new_files[..];
         while !rest.is_empty() {
             let locations = self.write(&mut appender, rest)?;
             let mut index = lock(&self.index);
@@ -175,7 +178,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Syncs the segments that hold any of these contents. After an error, the call may be repeated.
+    /// Syncs the segments that hold any of these objects. After an error, the call may be repeated.
     pub(super) fn make_durable(&self, digests: &BTreeSet<Digest>) -> io::Result<()> {
         if lock(&self.index).find_unsynced(digests).is_empty() {
             return Ok(());
@@ -263,14 +266,14 @@ impl Segments {
 
     /// Syncs a segment. The caller holds the appender's lock.
     fn sync_segment(&self, number: u64) -> io::Result<()> {
-        let synced = self
+        let sync_result = self
             .open(number)?
             .map_or(Ok(()), |file| disk::sync_data(&file));
-        self.with_segment(number, |segment| match synced {
+        self.with_segment(number, |segment| match sync_result {
             Ok(()) => segment.synced_bytes = segment.bytes,
             Err(_) => segment.is_broken = true,
         });
-        synced
+        sync_result
     }
 
     fn read_at(&self, digest: Digest, location: EntryLocation) -> io::Result<Option<Vec<u8>>> {

@@ -1,7 +1,8 @@
-//! The small files of the attempt that a slot supervisor is running.
+//! Lets a slot supervisor, the process that runs a worker's tasks, read small inputs and return
+//! small outputs without creating a store file for each.
 //!
-//! The worker owns the store. It tells the supervisor where the small inputs are in its segments,
-//! and gets the small outputs back in a message. Neither becomes a separate file in the store.
+//! The worker owns the store, and packs small objects into segment files. It tells the supervisor
+//! where the inputs are in those segments, and receives the outputs in a message.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -17,7 +18,7 @@ use super::{ContentError, ContentStore, SourceFile, lock};
 pub(super) struct SlotFiles {
     inputs: BTreeMap<Digest, EntryLocation>,
     outputs: BTreeMap<Digest, Vec<u8>>,
-    /// The memory that further outputs may use.
+    /// The remaining memory budget for outputs.
     free_bytes: u64,
 }
 
@@ -32,7 +33,7 @@ impl ContentStore {
         };
     }
 
-    /// Returns the outputs in memory, which the store's owner has to store.
+    /// Takes the outputs that were kept in memory. The caller must send them to the store's owner.
     pub fn end_attempt(&self) -> Vec<(Digest, Vec<u8>)> {
         std::mem::take(&mut *lock(&self.slot_files))
             .outputs
@@ -62,7 +63,7 @@ impl SlotFiles {
         if let Some(contents) = self.outputs.get(&digest) {
             return Ok(Some(contents.clone()));
         }
-        let Some(mut searched) = self.inputs.get(&digest).map(|location| location.segment) else {
+        let Some(mut last_searched) = self.inputs.get(&digest).map(|location| location.segment) else {
             return Ok(None);
         };
         loop {
@@ -72,24 +73,26 @@ impl SlotFiles {
             {
                 return Ok(Some(contents));
             }
-            // A compaction has moved the entry to one of the newest segments. Entries only move
-            // forward, so a search in that direction does not miss an entry that moves again.
+            // A compaction has probably moved the entry, so search the newest segments. Entries
+            // only move to newer segments, so searching from old to new cannot miss an entry that
+            // moves again.
             let numbers = list_segments(root)?;
             let newest = numbers.iter().rev().take(SEARCHED_SEGMENTS_MAX);
-            let Some(&next) = newest.filter(|number| **number > searched).min() else {
+            let Some(&next) = newest.filter(|number| **number > last_searched).min() else {
                 return Ok(None);
             };
-            searched = next;
+            last_searched = next;
             if let Some(file) = open_segment(root, next, Access::Read)? {
-                for (digest, moved) in scan(&file, next)? {
+                for (digest, new_location) in scan(&file, next)? {
                     self.inputs
                         .entry(digest)
-                        .and_modify(|location| *location = moved);
+                        .and_modify(|location| *location = new_location);
                 }
             }
         }
     }
 }
 
-/// Bounds the search for a damaged entry. If an input is not found, the worker fetches it again.
+/// The maximum number of segments to search for a moved entry. If an input is not found, the worker
+/// fetches it again.
 const SEARCHED_SEGMENTS_MAX: usize = 8;

@@ -1,7 +1,8 @@
-//! Decides whether contents are in a segment or in a separate file.
+//! Stores small objects either as entries in a segment (an append-only file that holds many
+//! objects) or as separate files.
 //!
-//! Only the daemon that owns a store writes segments. Commands and slot supervisors may add
-//! separate files of any size, so both forms are always valid.
+//! Only the daemon that owns a store writes segments. Other processes, such as `muster` commands
+//! and slot supervisors, may add separate files of any size, so readers must accept both forms.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -19,27 +20,28 @@ use super::segments::{CompactionNeed, Lookup, Segments};
 use super::writer::TempFile;
 use super::{ContentError, ContentStore, FileUse, lock};
 
-/// The form in which the owner of a store writes new small contents.
+/// How the store's owner writes new small objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SmallFiles {
     /// As entries of segments.
     InSegments,
-    /// As one file each, which is the format of standbys and backups.
+    /// As one file each. Standby masters and backups use this form.
     Separate,
 }
 
-/// What the owner knows about separate files, so that it rarely has to ask the disk.
+/// An in-memory record of separate files, which saves the owner most disk lookups.
 #[derive(Debug, Default)]
 pub(super) struct SeparateFiles {
     /// The files that this process has listed, written or found.
     known: BTreeSet<Digest>,
-    /// Contents that were reported missing to a command, which may now copy them into the store.
+    /// Objects that were reported as missing to a local command, which may now copy them into the
+    /// store.
     expected: BTreeSet<Digest>,
 }
 
 impl ContentStore {
-    /// Makes this process the store's owner, and reads its segments. The caller holds the lock of the
-    /// state directory, and has set the durability.
+    /// Makes this process the store's owner, and loads its segments. The caller must hold the state
+    /// directory's lock, and must already have set the durability.
     ///
     /// # Errors
     /// Fails if a segment cannot be read.
@@ -55,13 +57,13 @@ impl ContentStore {
     /// it matches its digest. Files that do not match are skipped.
     ///
     /// # Errors
-    /// Fails if the disk is full or fails. Some contents may have been stored.
+    /// Fails on an IO error or a full disk. Some files may have been stored.
     pub fn store_all(&self, files: &[(Digest, Vec<u8>)]) -> Result<Vec<bool>, ContentError> {
-        let (mut small, mut matches) = (Vec::new(), Vec::new());
+        let (mut segment_entries, mut matches) = (Vec::new(), Vec::new());
         for (digest, contents) in files {
             if self.appends(contents.len() as u64) {
                 let is_intact = digest_of(contents) == *digest;
-                small.extend(is_intact.then_some((*digest, &contents[..])));
+                segment_entries.extend(is_intact.then_some((*digest, &contents[..])));
                 matches.push(is_intact);
                 continue;
             }
@@ -69,14 +71,15 @@ impl ContentStore {
             writer.write_all(contents)?;
             matches.push(match writer.finish(Some(*digest)) {
                 Err(ContentError::WrongDigest { .. }) => false,
-                finished => finished.map(|_| true)?,
+                result => result.map(|_| true)?,
             });
         }
-        self.append(&small)?;
+        self.append(&segment_entries)?;
         Ok(matches)
     }
 
-    /// Reads and verifies contents that have no separate file. A damaged entry is removed and counted.
+    /// Reads and verifies a small object. Returns `None` if it is missing or exists only as a
+    /// separate file. A damaged entry is removed and counted.
     ///
     /// # Errors
     /// Fails if a segment cannot be read.
@@ -94,13 +97,13 @@ impl ContentStore {
         })
     }
 
-    /// Returns where contents are in the owner's segments. This call never waits for the disk.
+    /// Returns an object's location in the segments. This call never waits for the disk.
     pub fn locate(&self, digest: Digest) -> Option<EntryLocation> {
         self.segments.as_ref()?.locate(digest)
     }
 
-    /// Returns the path of a file with these contents, for another program. Small contents get a
-    /// separate file first.
+    /// Returns a path at which another program can open the object. An object in a segment is first
+    /// written to a separate file.
     ///
     /// # Errors
     /// Fails if that file cannot be written.
@@ -113,8 +116,8 @@ impl ContentStore {
         Ok(self.path(digest))
     }
 
-    /// Returns whether the store may have these contents, without asking the disk. A file that
-    /// another process has added unexpectedly is missed, which costs a second transfer.
+    /// Returns whether the store may have the object, without accessing the disk. A file that
+    /// another process has added unexpectedly is missed, which only costs a second transfer.
     pub fn may_have(&self, digest: Digest) -> bool {
         let separate = lock(&self.separate_files);
         self.segments.is_none()
@@ -123,7 +126,7 @@ impl ContentStore {
             || separate.expected.contains(&digest)
     }
 
-    /// Notes that a command on this host may copy these missing contents into the store.
+    /// Records that a command on this host may copy this missing object into the store.
     pub fn expect_separate(&self, digest: Digest) {
         let expected = &mut lock(&self.separate_files).expected;
         if expected.len() >= EXPECTED_MAX {
@@ -132,7 +135,8 @@ impl ContentStore {
         expected.insert(digest);
     }
 
-    /// Removes contents from the segments. Returns true if that leaves no other file to remove.
+    /// Removes an object from the segments. Returns true if it was there and has no known separate
+    /// file.
     pub fn remove_small(&self, digest: Digest) -> bool {
         self.segments
             .as_ref()
@@ -143,7 +147,7 @@ impl ContentStore {
     /// Compacts one segment if `need` justifies it, and returns whether it did.
     ///
     /// # Errors
-    /// Fails if the disk fails, or has no space even for a single step. Nothing is lost.
+    /// Fails on an IO error, or if there is no space even for one compaction step. No data is lost.
     pub fn compact(&self, need: CompactionNeed) -> io::Result<bool> {
         let Some(segments) = &self.segments else {
             return Ok(false);
@@ -160,12 +164,12 @@ impl ContentStore {
                 self.note_error(&error);
                 self.without_reserve(|| segments.compact(number, CompactionNeed::Urgent))?;
             }
-            compacted => compacted?,
+            result => result?,
         }
         Ok(true)
     }
 
-    /// Returns whether new contents of this length go into a segment.
+    /// Returns whether a new object of this length goes into a segment.
     pub(super) fn appends(&self, bytes: u64) -> bool {
         self.small_files == SmallFiles::InSegments && bytes <= SMALL_FILE_BYTES_MAX
     }
@@ -184,7 +188,7 @@ impl ContentStore {
         Ok(())
     }
 
-    /// Returns small contents as a file in memory, for callers that read files of any size.
+    /// Returns a small object as an in-memory file, for callers that need a `File`.
     pub(super) fn open_small(&self, digest: Digest) -> io::Result<Option<File>> {
         let Some(contents) = self.read_small(digest)? else {
             return Ok(None);

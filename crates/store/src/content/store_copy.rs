@@ -23,10 +23,10 @@ use super::{
 pub enum LinkPolicy {
     /// All files are copied.
     Never,
-    /// Files that are copied into sandboxes, so that no task can reach them.
+    /// Only small files. Sandboxes always get copies of them, so no task can reach the shared file.
     SmallFiles,
-    /// All files that tasks cannot write to. Under root, this means only small files, because
-    /// root's tasks ignore permissions.
+    /// All files that tasks cannot write to. When running as root, this means only small files,
+    /// because root ignores permissions.
     AllFiles,
     /// All files. For stores that hold only copies of the user's files, and whose sandboxes get a
     /// copy of every writable file.
@@ -45,8 +45,9 @@ impl LinkPolicy {
 }
 
 impl ContentStore {
-    /// Imports a file from the store in the directory `other`. The file is hashed unless it is
-    /// sealed and can be linked. During a copy, `on_progress` is called periodically.
+    /// Imports a file from the store in the directory `other_root`. The file is hashed, unless it can be
+    /// linked and its seal shows that it is unchanged since its last verification. During a copy,
+    /// `on_progress` is called periodically.
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if the other store has no readable file of this length, and
@@ -54,13 +55,13 @@ impl ContentStore {
     /// fails if this store cannot be written.
     pub fn copy_from(
         &self,
-        other: &Path,
-        wanted: HashTree,
+        other_root: &Path,
+        expected: HashTree,
         policy: LinkPolicy,
         on_progress: OnProgress<'_>,
     ) -> Result<(), ContentError> {
-        let HashTree { digest, bytes } = wanted;
-        let path = object_path(other, FileUse::Data, digest);
+        let HashTree { digest, bytes } = expected;
+        let path = object_path(other_root, FileUse::Data, digest);
         let opened = SourceFile::open(&path, OFlags::NOFOLLOW | OFlags::NONBLOCK);
         // Check the length first, to avoid reading an arbitrarily large file.
         let opened = opened.ok().filter(|source| source.stamp.size == bytes);
@@ -68,7 +69,7 @@ impl ContentStore {
         if policy.allows(bytes) && is_store_file(&source, digest)? {
             match self.link_verified(&mut source, digest) {
                 Err(ContentError::Disk(error)) if cannot_link(&error) => {}
-                linked => return linked,
+                link_result => return link_result,
             }
             io::Seek::rewind(&mut source.file)?;
         }
@@ -89,7 +90,7 @@ impl ContentStore {
         self.link_verified(&mut source, digest)
     }
 
-    /// Creates a hard link to the file of `source` in this store.
+    /// Verifies `source` and hard-links it into this store.
     fn link_verified(&self, source: &mut SourceFile, digest: Digest) -> Result<(), ContentError> {
         if !source.is_sealed(digest) {
             self.verify_and_seal(source, digest)?;
@@ -101,26 +102,26 @@ impl ContentStore {
         let (dir, name) = open_target_dir(&target)?;
         match linkat(CWD, &file, &dir, name, AtFlags::SYMLINK_FOLLOW) {
             Err(Errno::EXIST) => {}
-            linked => return Ok(linked.map_err(io::Error::from)?),
+            link_result => return Ok(link_result.map_err(io::Error::from)?),
         }
-        // The existing file has the same bytes or is corrupt.
+        // Replace the existing file atomically, because it may be corrupt.
         let temp = random_path(&self.temp_dir())?;
-        let linked = linkat(CWD, file, CWD, &temp, AtFlags::SYMLINK_FOLLOW);
-        linked.map_err(io::Error::from)?;
-        let moved = move_into(&temp, &target);
-        // The temporary link remains if the rename failed, or if both names refer to the same
-        // inode.
+        let link_result = linkat(CWD, file, CWD, &temp, AtFlags::SYMLINK_FOLLOW);
+        link_result.map_err(io::Error::from)?;
+        let move_result = move_into(&temp, &target);
+        // Remove the temporary link, which remains if the rename failed or if both names refer to
+        // the same inode.
         let _ = std::fs::remove_file(&temp);
-        Ok(moved?)
+        Ok(move_result?)
     }
 }
 
 /// Returns whether a file has the owner and permissions of a stored file. Any other file must not
 /// be linked, even if its contents match.
 fn is_store_file(source: &SourceFile, digest: Digest) -> Result<bool, ContentError> {
-    let found = source.file.metadata()?;
+    let metadata = source.file.metadata()?;
     let owner = rustix::process::geteuid().as_raw();
-    let is_own = found.mode() & 0o7777 == FileUse::Data.mode()
+    let has_store_attributes = metadata.mode() & 0o7777 == FileUse::Data.mode()
         || attribute_seal(&source.file, digest)? != AttributeSeal::None;
-    Ok(found.uid() == owner && is_own)
+    Ok(metadata.uid() == owner && has_store_attributes)
 }

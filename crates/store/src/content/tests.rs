@@ -36,9 +36,9 @@ fn wrong_bytes_never_become_visible() {
     let world = World::new();
     let mut writer = world.store.writer(100).unwrap();
     writer.write_all(b"poison").unwrap();
-    let refusal = writer.finish(Some(of(b"medicine"))).unwrap_err();
+    let error = writer.finish(Some(of(b"medicine"))).unwrap_err();
     assert!(
-        matches!(refusal, ContentError::WrongDigest { wanted, found } if wanted == of(b"medicine") && found == of(b"poison"))
+        matches!(error, ContentError::WrongDigest { wanted, found } if wanted == of(b"medicine") && found == of(b"poison"))
     );
     assert_eq!(world.store.contains(of(b"medicine")), None);
     assert_eq!(world.store.contains(of(b"poison")), None);
@@ -123,10 +123,10 @@ fn only_regular_files_are_adopted() {
     let _socket = std::os::unix::net::UnixListener::bind(&paths[3]).unwrap();
     symlink("/dev/zero", &paths[4]).unwrap();
     for path in &paths {
-        let refusal = world.store.adopt(path).unwrap_err();
+        let error = world.store.adopt(path).unwrap_err();
         assert!(
-            matches!(refusal, ContentError::NotAFile { .. }),
-            "{refusal}"
+            matches!(error, ContentError::NotAFile { .. }),
+            "{error}"
         );
         assert!(path.symlink_metadata().is_ok(), "and it stays where it was");
     }
@@ -230,8 +230,8 @@ fn all_processes_of_a_store_learn_when_its_disk_was_full() {
     assert!(!other.was_full_since(0).unwrap());
     world.store.note_error(&rustix::io::Errno::NOSPC.into());
     let day_ms = 24 * 3_600 * 1_000;
-    let written = fs::metadata(world.file("new", b"")).unwrap();
-    let now_ms = written.mtime() as u64 * 1_000;
+    let metadata = fs::metadata(world.file("new", b"")).unwrap();
+    let now_ms = metadata.mtime() as u64 * 1_000;
     assert!(other.was_full_since(now_ms - day_ms).unwrap());
     assert!(!other.was_full_since(now_ms + day_ms).unwrap());
 }
@@ -239,23 +239,23 @@ fn all_processes_of_a_store_learn_when_its_disk_was_full() {
 #[test]
 fn the_rescan_lists_objects_and_nothing_else() {
     let world = World::new();
-    let mut all: Vec<_> = (0..40_u8).map(|n| world.put(&vec![n; n.into()])).collect();
+    let mut objects: Vec<_> = (0..40_u8).map(|n| world.put(&vec![n; n.into()])).collect();
     fs::write(
         world.store.objects(FileUse::Data).join("00-notes"),
         b"not ours",
     )
     .unwrap();
     fs::write(
-        world.store.path(all[0].0).with_file_name("notes"),
+        world.store.path(objects[0].0).with_file_name("notes"),
         b"not ours",
     )
     .unwrap();
-    all.sort_unstable();
-    assert_eq!(world.listed(), all);
-    assert!(world.store.remove(all[3].0).unwrap());
-    assert!(!world.store.remove(all[3].0).unwrap());
-    all.remove(3);
-    assert_eq!(world.listed(), all);
+    objects.sort_unstable();
+    assert_eq!(world.listed(), objects);
+    assert!(world.store.remove(objects[3].0).unwrap());
+    assert!(!world.store.remove(objects[3].0).unwrap());
+    objects.remove(3);
+    assert_eq!(world.listed(), objects);
     let reopened = ContentStore::open(&world.dir.path().join("store")).unwrap();
     assert_eq!(reopened.list().count(), 39);
 }
@@ -263,24 +263,24 @@ fn the_rescan_lists_objects_and_nothing_else() {
 #[test]
 fn corrupt_contents_are_found_removed_and_counted() {
     let world = World::new();
-    let (sound, rotten, short) = (
+    let (intact, corrupt, truncated) = (
         world.put(b"sound").0,
         world.put(b"rotten").0,
         world.put(b"short").0,
     );
-    world.overwrite(rotten, b"rottem");
-    world.overwrite(short, b"");
-    assert!(world.store.verify(sound).unwrap());
-    assert!(!world.store.verify(rotten).unwrap());
-    assert!(!world.store.verify(short).unwrap());
+    world.overwrite(corrupt, b"rottem");
+    world.overwrite(truncated, b"");
+    assert!(world.store.verify(intact).unwrap());
+    assert!(!world.store.verify(corrupt).unwrap());
+    assert!(!world.store.verify(truncated).unwrap());
     assert_eq!(world.store.corrupt_found(), 2);
-    assert_eq!(world.listed(), [(sound, 5)]);
+    assert_eq!(world.listed(), [(intact, 5)]);
     assert!(matches!(
-        world.store.verify(rotten),
+        world.store.verify(corrupt),
         Err(ContentError::Absent { .. })
     ));
     world.put(b"rotten");
-    assert!(world.store.verify(rotten).unwrap());
+    assert!(world.store.verify(corrupt).unwrap());
 }
 
 #[test]
@@ -319,13 +319,13 @@ fn contents_are_placed_as_links_or_copies() {
     let absent = of(b"absent");
     for usage in [FileUse::Data, FileUse::Program] {
         for placement in [CheckoutMode::HardLink, CheckoutMode::Copy] {
-            let refusal = world
+            let error = world
                 .store
                 .checkout(absent, &world.dir.path().join("x"), placement, usage)
                 .unwrap_err();
             assert!(
-                matches!(refusal, ContentError::Absent { digest } if digest == absent),
-                "{refusal}"
+                matches!(error, ContentError::Absent { digest } if digest == absent),
+                "{error}"
             );
         }
     }
@@ -342,26 +342,27 @@ fn corrupt_contents_are_not_copied_to_a_task() {
         (CheckoutMode::HardLink, FileUse::Data),
         (CheckoutMode::HardLink, FileUse::Program),
     ] {
-        let refusal = world
+        let error = world
             .store
             .checkout(digest, &target, placement, usage)
             .unwrap_err();
         assert!(
-            matches!(refusal, ContentError::WrongDigest { .. }),
-            "{refusal}"
+            matches!(error, ContentError::WrongDigest { .. }),
+            "{error}"
         );
         assert!(!target.exists());
     }
     world.no_temp_files_left();
 }
 
-/// X4: contents that were intact when they were last linked may have changed since.
+/// A file that was verified for an earlier checkout is verified again after it has been modified
+/// (guarantee X4).
 #[test]
 fn a_file_that_was_written_to_is_read_again_before_it_is_linked() {
     let world = World::new();
     let (digest, _) = world.put(b"good");
     let before = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000);
-    let settle = |usage| {
+    let backdate = |usage| {
         let file = File::open(world.store.path_for(digest, usage)).unwrap();
         file.set_modified(before).unwrap();
     };
@@ -373,16 +374,16 @@ fn a_file_that_was_written_to_is_read_again_before_it_is_linked() {
     };
     for usage in [FileUse::Data, FileUse::Program] {
         checkout(&format!("{usage:?}-first"), usage).unwrap();
-        settle(usage);
+        backdate(usage);
         checkout(&format!("{usage:?}-second"), usage).unwrap();
         checkout(&format!("{usage:?}-third"), usage).unwrap();
         let path = world.store.path_for(digest, usage);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         fs::write(&path, b"evil").unwrap();
-        let refused = checkout(&format!("{usage:?}-fourth"), usage).unwrap_err();
+        let error = checkout(&format!("{usage:?}-fourth"), usage).unwrap_err();
         assert!(
-            matches!(refused, ContentError::WrongDigest { .. }),
-            "{refused}"
+            matches!(error, ContentError::WrongDigest { .. }),
+            "{error}"
         );
         fs::write(&path, b"good").unwrap();
     }
@@ -392,7 +393,7 @@ fn a_file_that_was_written_to_is_read_again_before_it_is_linked() {
 fn executable_variant_is_created_once_and_removed_with_its_object() {
     let world = World::new();
     let (digest, _) = world.put(b"#!/bin/sh\nexit 7\n");
-    let [first, second, own] = ["first", "second", "own"].map(|name| world.dir.path().join(name));
+    let [first, second, private_copy] = ["first", "second", "own"].map(|name| world.dir.path().join(name));
     world
         .store
         .checkout(digest, &first, CheckoutMode::HardLink, FileUse::Program)
@@ -403,10 +404,10 @@ fn executable_variant_is_created_once_and_removed_with_its_object() {
         .unwrap();
     world
         .store
-        .checkout(digest, &own, CheckoutMode::Copy, FileUse::Program)
+        .checkout(digest, &private_copy, CheckoutMode::Copy, FileUse::Program)
         .unwrap();
     assert_eq!(inode(&first), inode(&second));
-    assert_eq!((mode(&first), mode(&own)), (0o555, 0o755));
+    assert_eq!((mode(&first), mode(&private_copy)), (0o555, 0o755));
     assert_eq!(mode(&world.store.path(digest)), 0o444);
     assert!(world.store.verify(digest).unwrap());
     assert_eq!(world.listed().len(), 1, "the variant is not listed");
@@ -452,7 +453,7 @@ impl World {
         writer.finish(Some(of(bytes))).unwrap()
     }
 
-    /// Changes an object as a failing disk would.
+    /// Replaces an object's bytes, to simulate disk corruption.
     fn overwrite(&self, digest: Digest, bytes: &[u8]) {
         let path = self.store.path(digest);
         fs::remove_file(&path).unwrap();
@@ -460,14 +461,14 @@ impl World {
     }
 
     fn listed(&self) -> Vec<(Digest, u64)> {
-        let mut all: Vec<_> = self
+        let mut objects: Vec<_> = self
             .store
             .list()
-            .map(|found| found.unwrap())
-            .map(|found| (found.digest, found.size))
+            .map(|file| file.unwrap())
+            .map(|file| (file.digest, file.size))
             .collect();
-        all.sort_unstable();
-        all
+        objects.sort_unstable();
+        objects
     }
 
     fn no_temp_files_left(&self) {

@@ -1,5 +1,6 @@
-//! Hashes a file while it is written, and keeps the hash pairs that verify its parts, so that the
-//! file need not be read again.
+//! Hashes a file while it is written, and keeps its BLAKE3 hash tree, so that the file need not be
+//! read again before it is sent in verified parts. The tree's leaves are 16 KiB groups, and each
+//! inner node is a pair of child hashes.
 
 use std::io::Write;
 use std::ops::RangeInclusive;
@@ -15,7 +16,7 @@ use super::ContentStore;
 use super::proof::{PAIR_BYTES, PROOF_MODE};
 use super::writer::TempFile;
 
-/// Hashes contents, in groups if they are large.
+/// An incremental hasher that also records the hash of each group of a large file.
 #[derive(Debug)]
 pub(super) struct TreeHasher {
     /// Hashes the current group, or the whole file if it is not hashed in groups.
@@ -28,21 +29,21 @@ pub(super) struct TreeHasher {
     offset: u64,
 }
 
-/// A digest and its pairs.
+/// A file's digest and the hash pairs of its tree.
 #[derive(Debug)]
 pub(super) struct TreeHash {
     pub(super) digest: Digest,
-    /// The pairs of hashes over all groups, in pre-order. Empty if the contents are small or huge.
+    /// The hash pairs in pre-order. Empty if the file's size is outside `GROUPED_FILE_SIZES`.
     pairs: Vec<u8>,
 }
 
 impl TreeHasher {
-    /// Starts to hash contents of about this many bytes.
+    /// Creates a hasher for a file whose expected length is `bytes`.
     pub(super) fn new(bytes: u64) -> Self {
-        let is_in_groups = GROUPED_FILE_SIZES.contains(&bytes);
+        let is_grouped = GROUPED_FILE_SIZES.contains(&bytes);
         Self {
             hasher: Hasher::new(),
-            bytes_left: if is_in_groups { GROUP_BYTES } else { u64::MAX },
+            bytes_left: if is_grouped { GROUP_BYTES } else { u64::MAX },
             groups: Vec::new(),
             offset: 0,
         }
@@ -64,7 +65,7 @@ impl TreeHasher {
         while !bytes.is_empty() {
             if self.bytes_left == 0 {
                 self.groups.push(self.hasher.finalize_non_root());
-                // Not reset, because a reset hasher keeps its offset.
+                // Create a new hasher, because `reset` would keep the old input offset.
                 self.hasher = Hasher::new();
                 let hashed_bytes = self.groups.len() as u64 * GROUP_BYTES;
                 self.hasher.set_input_offset(self.offset + hashed_bytes);
@@ -72,8 +73,8 @@ impl TreeHasher {
             }
             let count = usize::try_from(self.bytes_left)
                 .map_or(bytes.len(), |bytes_left| bytes_left.min(bytes.len()));
-            let (these, rest) = bytes.split_at(count);
-            self.hasher.update(these);
+            let (piece, rest) = bytes.split_at(count);
+            self.hasher.update(piece);
             self.bytes_left -= count as u64;
             bytes = rest;
         }
@@ -113,9 +114,9 @@ impl TreeHash {
 fn merge_groups(groups: &[ChainingValue], pairs: &mut [u8]) -> [ChainingValue; 2] {
     // The left subtree of a BLAKE3 tree is always full.
     let left = groups.len().next_power_of_two() / 2;
-    let (top, below) = pairs.split_at_mut(PAIR_BYTES);
-    let below = below.split_at_mut((left - 1) * PAIR_BYTES);
-    let value = |groups: &[ChainingValue], pairs| match groups {
+    let (root_pair, subtree_pairs) = pairs.split_at_mut(PAIR_BYTES);
+    let subtree_pairs = subtree_pairs.split_at_mut((left - 1) * PAIR_BYTES);
+    let subtree_hash = |groups: &[ChainingValue], pairs| match groups {
         [group] => *group,
         _ => {
             let [left, right] = merge_groups(groups, pairs);
@@ -123,25 +124,25 @@ fn merge_groups(groups: &[ChainingValue], pairs: &mut [u8]) -> [ChainingValue; 2
         }
     };
     let pair = [
-        value(&groups[..left], below.0),
-        value(&groups[left..], below.1),
+        subtree_hash(&groups[..left], subtree_pairs.0),
+        subtree_hash(&groups[left..], subtree_pairs.1),
     ];
-    top.copy_from_slice(pair.as_flattened());
+    root_pair.copy_from_slice(pair.as_flattened());
     pair
 }
 
 impl ContentStore {
-    /// Stores the pairs of an object that has just been stored.
-    pub(super) fn store_pairs(&self, hashed: &TreeHash) {
-        if hashed.pairs.is_empty() {
+    /// Writes the proof file with a newly stored object's hash pairs.
+    pub(super) fn store_pairs(&self, tree_hash: &TreeHash) {
+        if tree_hash.pairs.is_empty() {
             return;
         }
-        let kept = TempFile::create(&self.temp_dir()).and_then(|mut temp| {
-            temp.file.write_all(&hashed.pairs)?;
-            temp.publish_as(&self.proof_path(hashed.digest), PROOF_MODE)
+        let result = TempFile::create(&self.temp_dir()).and_then(|mut temp| {
+            temp.file.write_all(&tree_hash.pairs)?;
+            temp.publish_as(&self.proof_path(tree_hash.digest), PROOF_MODE)
         });
         // If the pairs cannot be stored, for example on a full disk, they are computed on demand.
-        drop(kept);
+        drop(result);
     }
 }
 
@@ -160,18 +161,18 @@ mod tests {
         let group = GROUP_BYTES as usize;
         for bytes in [64, 65, 67, 96, 100, 127, 128, 130].map(|groups| groups * group) {
             for bytes in [bytes, bytes + 1, bytes + group - 1] {
-                let contents: Vec<u8> = (0..bytes).map(|at| (at / 1000) as u8).collect();
+                let contents: Vec<u8> = (0..bytes).map(|index| (index / 1000) as u8).collect();
                 let mut writer = store.writer(bytes as u64).unwrap();
                 for piece in contents.chunks(70_001) {
                     writer.write_all(piece).unwrap();
                 }
                 let (digest, _) = writer.finish(None).unwrap();
                 assert_eq!(digest.0, *blake3::hash(&contents).as_bytes());
-                let kept = std::fs::read(store.proof_path(digest)).unwrap();
+                let stored_pairs = std::fs::read(store.proof_path(digest)).unwrap();
                 std::fs::remove_file(store.proof_path(digest)).unwrap();
                 store.open_parts(digest, &[]).unwrap();
                 let computed = std::fs::read(store.proof_path(digest)).unwrap();
-                assert!(kept == computed, "{bytes} bytes");
+                assert!(stored_pairs == computed, "{bytes} bytes");
             }
         }
     }

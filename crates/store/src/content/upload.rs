@@ -1,6 +1,8 @@
-//! Receives a large file from a user in order, and keeps its beginning after an interruption (X3).
+//! Receives a large file from a client sequentially. The received bytes are kept after an
+//! interruption, so that the upload can resume (guarantee X3).
 //!
-//! The bytes are verified when the file is complete, because a user's command sends no proofs.
+//! The file is verified only when it is complete, because clients send no proofs for individual
+//! parts.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -15,7 +17,8 @@ use super::writer::{TempFile, open_or_create};
 use super::{ContentError, ContentStore, FileUse, READ_BYTES, lock};
 use crate::sparse::write_sparse_at;
 
-/// A file that is being uploaded. After a drop, its bytes stay until [`ContentStore::remove_partial`].
+/// A file that is being uploaded. Dropping this value keeps the received bytes until
+/// [`ContentStore::remove_partial`] is called.
 #[derive(Debug)]
 pub struct Upload {
     file: File,
@@ -24,7 +27,8 @@ pub struct Upload {
     claim: UploadClaim,
 }
 
-/// The right to write an upload's file. Only the store's owner receives uploads.
+/// Exclusive access to an upload's file. An in-process guard is enough, because only the store's
+/// owner receives uploads.
 #[derive(Debug)]
 struct UploadClaim {
     store: Arc<ContentStore>,
@@ -32,24 +36,24 @@ struct UploadClaim {
 }
 
 impl Upload {
-    /// Opens the upload of `wanted`, and hashes the bytes that have arrived before.
+    /// Opens the upload of `expected`, and rehashes the bytes that were received earlier.
     ///
     /// # Errors
-    /// Returns [`ContentError::Busy`] while another upload of these contents is open.
-    pub fn resume(store: Arc<ContentStore>, wanted: FileRef) -> Result<Upload, ContentError> {
-        if !lock(&store.uploads).insert(wanted.digest) {
+    /// Returns [`ContentError::Busy`] while another upload of the same file is open.
+    pub fn resume(store: Arc<ContentStore>, expected: FileRef) -> Result<Upload, ContentError> {
+        if !lock(&store.uploads).insert(expected.digest) {
             return Err(ContentError::Busy {
-                digest: wanted.digest,
+                digest: expected.digest,
             });
         }
-        let claim = UploadClaim { store, wanted };
+        let claim = UploadClaim { store, wanted: expected };
         claim.store.restore_reserve()?;
         let file =
-            open_or_create(&claim.store.partial_dir())?.open_private(&file_name(wanted.digest))?;
+            open_or_create(&claim.store.partial_dir())?.open_private(&file_name(expected.digest))?;
         let (mut hasher, mut chunk, mut received_bytes) =
-            (TreeHasher::new(wanted.bytes), Vec::new(), 0);
-        let mut earlier = (&file).take(wanted.bytes);
-        while (&mut earlier)
+            (TreeHasher::new(expected.bytes), Vec::new(), 0);
+        let mut received_data = (&file).take(expected.bytes);
+        while (&mut received_data)
             .take(READ_BYTES as u64)
             .read_to_end(&mut chunk)?
             > 0
@@ -66,20 +70,20 @@ impl Upload {
         })
     }
 
-    /// Starts the upload of `wanted` from its first byte.
+    /// Starts the upload of `expected` from its first byte.
     ///
     /// # Errors
     /// See [`Upload::resume`].
-    pub fn start(store: Arc<ContentStore>, wanted: FileRef) -> Result<Upload, ContentError> {
-        let mut upload = Upload::resume(store, FileRef { bytes: 0, ..wanted })?;
+    pub fn start(store: Arc<ContentStore>, expected: FileRef) -> Result<Upload, ContentError> {
+        let mut upload = Upload::resume(store, FileRef { bytes: 0, ..expected })?;
         if upload.file.metadata()?.len() > 0 {
             upload.file.set_len(0)?;
         }
-        (upload.claim.wanted, upload.hasher) = (wanted, TreeHasher::new(wanted.bytes));
+        (upload.claim.wanted, upload.hasher) = (expected, TreeHasher::new(expected.bytes));
         Ok(upload)
     }
 
-    /// Returns whether an upload of these contents is open, or was interrupted.
+    /// Returns whether there is an open or interrupted upload for `digest`.
     pub fn exists(store: &ContentStore, digest: Digest) -> bool {
         store.partial_dir().join(file_name(digest)).exists()
     }
@@ -122,19 +126,19 @@ impl Upload {
     /// # Errors
     /// Fails if the bytes do not match the digest, or if the disk fails. The upload is then removed.
     pub fn finish(self) -> Result<(), ContentError> {
-        let (store, wanted) = (&self.claim.store, self.claim.wanted.digest);
-        let (temp, hashed) = (
+        let (store, expected) = (&self.claim.store, self.claim.wanted.digest);
+        let (temp, tree_hash) = (
             TempFile::from_moved(self.file, self.claim.path()),
             self.hasher.finish(),
         );
-        if hashed.digest != wanted || temp.file.metadata()?.len() != self.received_bytes {
+        if tree_hash.digest != expected || temp.file.metadata()?.len() != self.received_bytes {
             return Err(ContentError::WrongDigest {
-                wanted,
-                found: hashed.digest,
+                wanted: expected,
+                found: tree_hash.digest,
             });
         }
-        temp.publish(store, wanted, FileUse::Data)?;
-        store.store_pairs(&hashed);
+        temp.publish(store, expected, FileUse::Data)?;
+        store.store_pairs(&tree_hash);
         Ok(())
     }
 }

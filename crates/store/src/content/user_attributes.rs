@@ -1,10 +1,13 @@
 //! Objects that carry the permissions and modification time of the user's original file.
 //!
 //! A task reads a large input directly from the store, through an overlay mount that redirects
-//! writes. The stored file must have the original attributes, so its modification time cannot serve
-//! as the seal. The seal is instead an extended attribute derived from the contents and attributes.
-//! A write changes the time and thereby breaks the seal. Tasks get copies if extended attributes
-//! are unavailable, or if the same contents are needed with different attributes.
+//! writes, so the stored file must have the original attributes. Tasks get copies instead if
+//! extended attributes are unavailable, or if the same contents are needed with different
+//! attributes.
+//!
+//! The store normally marks a verified file with a special modification time, its seal. Here the
+//! seal is an extended attribute instead, derived from the digest, mode and modification time. A
+//! write changes the time and thereby breaks the seal.
 
 use std::fs::{File, Metadata, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -18,7 +21,7 @@ use rustix::io::Errno;
 use super::seal::BOOT_ID;
 use super::{ContentError, ContentStore, FileUse};
 
-/// The seal of an object that has a user's attributes.
+/// The state of an object's extended-attribute seal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AttributeSeal {
     /// The object has the store's own attributes.
@@ -49,23 +52,24 @@ impl ContentStore {
         }
         self.ensure_verified(digest, FileUse::Data)?;
         let file = self.open_source(digest)?.file;
-        let wanted = seal_value(
+        let expected_seal = seal_value(
             digest,
             &file.metadata()?,
             mode,
             i128::from(attributes.modified_ns),
         );
-        let Some(wanted) = wanted else {
+        let Some(expected_seal) = expected_seal else {
             return Ok(None);
         };
         match read_value(&file) {
-            Some(found) if found == wanted => {}
+            Some(stored_seal) if stored_seal == expected_seal => {}
             // The object already has another file's attributes.
             Some(_) => return Ok(None),
             None => {
-                // An extended attribute can only be set where the owner may write.
+                // Add write permission temporarily, because setting an extended attribute requires
+                // it.
                 file.set_permissions(Permissions::from_mode(mode | OWNER_MAY_WRITE))?;
-                if fsetxattr(&file, SEAL_NAME, &wanted, XattrFlags::CREATE).is_err() {
+                if fsetxattr(&file, SEAL_NAME, &expected_seal, XattrFlags::CREATE).is_err() {
                     file.set_permissions(Permissions::from_mode(FileUse::Data.mode()))?;
                     return Ok(None);
                 }
@@ -80,13 +84,13 @@ impl ContentStore {
 
 /// Checks the seal in an object's extended attribute.
 pub(super) fn attribute_seal(file: &File, digest: Digest) -> Result<AttributeSeal, ContentError> {
-    let Some(found) = read_value(file) else {
+    let Some(stored_seal) = read_value(file) else {
         return Ok(AttributeSeal::None);
     };
     let metadata = file.metadata()?;
     let mode = metadata.mode() & 0o777;
     let is_valid = seal_value(digest, &metadata, mode, modified_ns(&metadata))
-        .is_some_and(|wanted| found == wanted);
+        .is_some_and(|expected_seal| stored_seal == expected_seal);
     Ok(if is_valid {
         AttributeSeal::Valid
     } else {
@@ -192,9 +196,9 @@ mod tests {
                 "the file system has no extended attributes",
             );
         };
-        let found = std::fs::metadata(&path).unwrap();
-        assert_eq!(found.mode() & 0o777, 0o640);
-        assert_eq!(modified_ns(&found), i128::from(ATTRIBUTES.modified_ns));
+        let metadata = std::fs::metadata(&path).unwrap();
+        assert_eq!(metadata.mode() & 0o777, 0o640);
+        assert_eq!(modified_ns(&metadata), i128::from(ATTRIBUTES.modified_ns));
         assert!(store.is_sealed(digest, FileUse::Data));
         let other = FileAttributes {
             mode: 0o600,
@@ -214,7 +218,7 @@ mod tests {
         assert!(store.is_sealed(digest, FileUse::Data));
         assert_eq!(
             modified_ns(&std::fs::metadata(&path).unwrap()),
-            modified_ns(&found)
+            modified_ns(&metadata)
         );
 
         let mut file = File::options().append(true).open(&path).unwrap();

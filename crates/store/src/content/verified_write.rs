@@ -1,4 +1,7 @@
-//! Verifies each received part and then writes it into a partial file.
+//! Verifies an incoming stream of file parts, and writes them into a partially received file.
+//!
+//! The stream walks the file's BLAKE3 tree in pre-order. Each item is either a pair of child hashes
+//! or a 16 KiB group of data, and is checked against a hash from an earlier item or the digest.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -20,7 +23,7 @@ pub struct VerifiedWriter {
     next: Option<BaoChunk>,
     /// A stack of the expected hashes, with the next item's hash on top.
     wanted: Vec<Hash>,
-    /// The incomplete next item.
+    /// The bytes received so far of an item that is split across calls to `push`.
     incomplete: Vec<u8>,
 }
 
@@ -49,29 +52,30 @@ impl VerifiedWriter {
         }
     }
 
-    /// Adds the next bytes of the stream. Every group that is complete and verified is written. Returns the number of
-    /// bytes of contents that were written, and whether the stream is complete.
+    /// Adds the next bytes of the stream, and writes each complete group after verifying it.
+    /// Returns the number of file bytes written, and whether the stream is complete.
     ///
     /// # Errors
-    /// Returns [`ContentError::NotProved`] at the first item that does not belong to the contents,
-    /// which ends the stream. Also fails on an IO error. Earlier parts stay.
+    /// Returns [`ContentError::NotProved`] at the first item that fails verification, which ends
+    /// the stream. Also fails on an IO error. Parts that were already written are kept.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(u64, WriteProgress), ContentError> {
         let partial = Arc::clone(&self.partial);
-        // The item that the previous call left incomplete joins this call's batch, which saves a write.
+        // Complete the item left over from the previous call, and add it to this call's batch to
+        // save a write.
         let mut first = std::mem::take(&mut self.incomplete);
-        let lacking = match &self.next {
+        let missing_bytes = match &self.next {
             Some(item) if !first.is_empty() => item_bytes(item) - first.len(),
             _ => 0,
         };
-        let (end_of_first, rest) = bytes.split_at(lacking.min(bytes.len()));
+        let (end_of_first, rest) = bytes.split_at(missing_bytes.min(bytes.len()));
         first.extend_from_slice(end_of_first);
         let mut batch = WriteBatch::new(&partial);
-        let walked = self
+        let progress = self
             .process(&first, &mut batch)
             .and_then(|_| self.process(rest, &mut batch));
-        // Parts that were verified before a wrong item are valid.
+        // Write the batch even after a verification error, because the earlier items are valid.
         batch.write()?;
-        Ok((batch.written, walked?))
+        Ok((batch.written, progress?))
     }
 
     fn process<'a>(
@@ -80,15 +84,15 @@ impl VerifiedWriter {
         batch: &mut WriteBatch<'a, '_>,
     ) -> Result<WriteProgress, ContentError> {
         while let Some(item) = self.next.take() {
-            let Some((whole, later)) = bytes.split_at_checked(item_bytes(&item)) else {
+            let Some((item_data, rest)) = bytes.split_at_checked(item_bytes(&item)) else {
                 self.incomplete.extend_from_slice(bytes);
                 self.next = Some(item);
                 return Ok(WriteProgress::Incomplete);
             };
-            bytes = later;
-            match self.verify_item(&item, whole)? {
-                VerifiedItem::Pair(place) => batch.pair(place, whole)?,
-                VerifiedItem::Group(start) => batch.add(start, whole)?,
+            bytes = rest;
+            match self.verify_item(&item, item_data)? {
+                VerifiedItem::Pair(offset) => batch.pair(offset, item_data)?,
+                VerifiedItem::Group(start) => batch.add(start, item_data)?,
             }
             self.next = self.items.next();
         }
@@ -96,7 +100,7 @@ impl VerifiedWriter {
     }
 
     fn verify_item(&mut self, item: &BaoChunk, bytes: &[u8]) -> Result<VerifiedItem, ContentError> {
-        let wanted = self.wanted.pop();
+        let expected_hash = self.wanted.pop();
         match item {
             BaoChunk::Parent {
                 node,
@@ -106,18 +110,18 @@ impl VerifiedWriter {
                 ..
             } => {
                 let pair = bytes.try_into().map(split_pair).ok();
-                let pair = pair.filter(|pair| wanted == Some(parent_hash(pair, *is_root)));
+                let pair = pair.filter(|pair| expected_hash == Some(parent_hash(pair, *is_root)));
                 let pair = pair.ok_or_else(|| self.partial.not_proved())?;
                 self.wanted.extend(right.then_some(pair.1));
                 self.wanted.extend(left.then_some(pair.0));
-                let place = self.partial.tree().pair_offset(*node);
-                Ok(VerifiedItem::Pair(place.unwrap_or_default()))
+                let offset = self.partial.tree().pair_offset(*node);
+                Ok(VerifiedItem::Pair(offset.unwrap_or_default()))
             }
             BaoChunk::Leaf {
                 start_chunk,
                 is_root,
                 ..
-            } if wanted == Some(leaf_hash(*start_chunk, bytes, *is_root)) => {
+            } if expected_hash == Some(leaf_hash(*start_chunk, bytes, *is_root)) => {
                 Ok(VerifiedItem::Group(*start_chunk))
             }
             BaoChunk::Leaf { .. } => Err(self.partial.not_proved()),
@@ -126,13 +130,14 @@ impl VerifiedWriter {
 }
 
 enum VerifiedItem {
-    /// A pair of hashes, with its offset.
+    /// A hash pair, with its offset in the proof file.
     Pair(u64),
     /// The group that begins with this chunk.
     Group(ChunkNum),
 }
 
-/// Consecutive pairs and groups, to be written with one call: concurrent writes to one file wait for each other.
+/// Collects consecutive pairs and groups into few system calls, because concurrent writes to one
+/// file block each other.
 struct WriteBatch<'a, 'p> {
     partial: &'p Partial,
     groups: Vec<ChunkNum>,
@@ -159,15 +164,15 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
 
     fn add(&mut self, start: ChunkNum, group: &'a [u8]) -> io::Result<()> {
         if self.partial.is_new() && is_zero(group) {
-            // Leave the file sparse here. The group's pairs must be written before it is marked as
-            // present.
+            // Do not write a group of zeros, so that the file stays sparse. Flush first, because a
+            // group's pairs must be on disk before it is marked as present.
             self.write()?;
             self.partial.mark_written(start, 1);
             self.written += group.len() as u64;
             return Ok(());
         }
-        let follows = |first: &ChunkNum| first.to_bytes() + self.bytes == start.to_bytes();
-        if !self.groups.first().is_some_and(follows) || self.slices.len() == SLICES_MAX {
+        let is_contiguous = |first: &ChunkNum| first.to_bytes() + self.bytes == start.to_bytes();
+        if !self.groups.first().is_some_and(is_contiguous) || self.slices.len() == SLICES_MAX {
             self.write()?;
         }
         self.groups.push(start);
@@ -176,10 +181,10 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
         Ok(())
     }
 
-    fn pair(&mut self, place: u64, pair: &[u8]) -> io::Result<()> {
-        if place != self.pairs_begin + self.pairs.len() as u64 {
+    fn pair(&mut self, offset: u64, pair: &[u8]) -> io::Result<()> {
+        if offset != self.pairs_begin + self.pairs.len() as u64 {
             self.write_pairs()?;
-            self.pairs_begin = place;
+            self.pairs_begin = offset;
         }
         self.pairs.extend_from_slice(pair);
         Ok(())
@@ -208,5 +213,5 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
     }
 }
 
-/// Groups written with one call: 4 MiB.
+/// The maximum number of groups per write (4 MiB).
 const SLICES_MAX: usize = 256;

@@ -22,24 +22,24 @@ use crate::sparse::write_sparse_at;
 /// Writes a file into the store, hashing it on the way. The file is published only when it is
 /// complete and verified.
 ///
-/// Dropping it unfinished removes what was written.
+/// Dropping an unfinished writer removes what it has written.
 #[derive(Debug)]
 pub struct Writer<S> {
     /// A reference to the store, or an `Arc` if the writer moves between threads.
     store: S,
     destination: Destination,
     tree_hasher: TreeHasher,
-    /// The hash of contents that were copied in parallel.
+    /// The file's hash, if `copy_in_parallel` has computed it.
     hashed: Option<TreeHash>,
     bytes: u64,
     bytes_max: u64,
-    /// Whether zeros were left out, so that the file may be too short.
+    /// Whether runs of zeros were skipped, so that the file's length must be set at the end.
     has_holes: bool,
 }
 
 #[derive(Debug)]
 enum Destination {
-    /// Small contents wait in memory until they are verified.
+    /// A small file, buffered in memory until it is verified and appended to a shared segment file.
     Segment(Vec<u8>),
     File(TempFile),
 }
@@ -67,11 +67,11 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
         })
     }
 
-    /// Adds bytes.
+    /// Appends bytes to the file.
     ///
     /// # Errors
-    /// Returns [`ContentError::TooLong`] before anything beyond the limit is written. The contents
-    /// cannot be finished then.
+    /// Returns [`ContentError::TooLong`], without writing anything, if the data would exceed
+    /// `bytes_max`. The writer should then be dropped.
     pub fn write_all(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
         if bytes.len() as u64 > self.bytes_max - self.bytes {
             return Err(ContentError::TooLong {
@@ -89,7 +89,8 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
         Ok(())
     }
 
-    /// Copies the first `bytes` of a large file as all of the contents. Calls `on_progress` from time to time.
+    /// Fills this empty writer with the first `bytes` of a large file, using several threads. Calls
+    /// `on_progress` periodically.
     ///
     /// # Errors
     /// Returns the errors of [`write_all`](Self::write_all), or an IO error such as
@@ -108,12 +109,12 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
                 });
             }
         };
-        let hashed = parallel_hash::hash(file, bytes, &|piece, at| {
+        let tree_hash = parallel_hash::hash(file, bytes, &|piece, offset| {
             on_progress();
-            Ok(write_sparse_at(target, piece, at).map(drop)?)
+            Ok(write_sparse_at(target, piece, offset).map(drop)?)
         })?;
         self.has_holes = true;
-        (self.hashed, self.bytes) = (Some(hashed), bytes);
+        (self.hashed, self.bytes) = (Some(tree_hash), bytes);
         Ok(())
     }
 
@@ -130,8 +131,8 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
         expected: Option<Digest>,
         usage: FileUse,
     ) -> Result<(Digest, u64), ContentError> {
-        let hashed = self.hashed.unwrap_or_else(|| self.tree_hasher.finish());
-        let found = hashed.digest;
+        let tree_hash = self.hashed.unwrap_or_else(|| self.tree_hasher.finish());
+        let found = tree_hash.digest;
         if let Some(wanted) = expected
             && wanted != found
         {
@@ -149,7 +150,7 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
         }
         temp.publish(&self.store, found, usage)?;
         if usage == FileUse::Data {
-            self.store.store_pairs(&hashed);
+            self.store.store_pairs(&tree_hash);
         }
         Ok((found, self.bytes))
     }
@@ -157,8 +158,8 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
 
 /// A temporary file, removed when dropped unless it was published.
 ///
-/// The file is locked as long as its process lives, which is how [`remove_leftovers`] in any
-/// process distinguishes it from a leftover.
+/// The file stays locked while it is open, which tells [`remove_leftovers`] in any process that it
+/// is still in use.
 #[derive(Debug)]
 pub(super) struct TempFile {
     pub(super) file: File,
@@ -180,7 +181,8 @@ impl TempFile {
                         is_published: false,
                     });
                 }
-                // Another process removed the file as a leftover between creation and locking.
+                // Try again, because another process removed the file as a leftover before we
+                // locked it.
                 Ok(_) => {}
                 // The random name is already taken.
                 Err(Errno::EXIST) => {}
@@ -189,7 +191,7 @@ impl TempFile {
         }
     }
 
-    /// Takes a locked file that was moved to a [`random_path`].
+    /// Wraps a locked file that has been moved to a [`random_path`].
     pub(super) fn from_moved(file: File, path: PathBuf) -> Self {
         Self {
             file,
@@ -206,15 +208,15 @@ impl TempFile {
         digest: Digest,
         usage: FileUse,
     ) -> io::Result<()> {
-        // Flush before sealing, because NFS updates the modification time when the last bytes reach
-        // the server.
+        // Flush first. `seal` marks the file as verified through its modification time, which NFS
+        // would overwrite when the last bytes reach the server.
         flush(&self.file, store.durability_of_new(digest, &self.file)?)?;
         store.seal(&self.file, digest);
         store.note_separate(digest);
         self.rename_to(&store.path_for(digest, usage), usage.mode())
     }
 
-    /// Publishes a file that can be computed again, with these permissions.
+    /// Renames the file to `target` without syncing it. Use this for data that can be recomputed.
     pub(super) fn publish_as(self, target: &Path, mode: u32) -> io::Result<()> {
         flush(&self.file, crate::Durability::Unsynced)?;
         self.rename_to(target, mode)
@@ -228,19 +230,20 @@ impl TempFile {
     }
 }
 
-/// Moves a file to its place in the store. Its directory is created if necessary, and must not be a link.
+/// Moves a file to `target` in the store. The parent directory is created if necessary, and must
+/// not be a symbolic link.
 pub(super) fn move_into(path: &Path, target: &Path) -> io::Result<()> {
     let (dir, name) = open_target_dir(target)?;
     Ok(renameat(CWD, path, &dir, name)?)
 }
 
-/// Opens the directory of a file in the store, which is created if necessary, and returns the file's name.
+/// Opens the parent directory of `target`, creating it if necessary. Also returns the file name.
 pub(super) fn open_target_dir(target: &Path) -> io::Result<(DirFd, &OsStr)> {
     let [top, dir, name] = split_path(target)?;
     let top = open_or_create(top.as_ref())?;
     let dir = match top.open_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => top.create_dir(dir)?,
-        opened => opened?,
+        result => result?,
     };
     Ok((dir, name))
 }
@@ -253,12 +256,11 @@ pub(super) fn open_or_create(path: &Path) -> io::Result<DirFd> {
             builder.recursive(true).mode(0o700).create(path)?;
             DirFd::open(path)
         }
-        opened => opened,
+        result => result,
     }
 }
 
-/// Splits the path of a file in the store into the path of its top directory, the subdirectory named by the first
-/// digit, and the file name.
+/// Splits a path such as `STORE/objects/a/DIGEST` into `STORE/objects`, `a` and `DIGEST`.
 pub(super) fn split_path(path: &Path) -> io::Result<[&OsStr; 3]> {
     let dir = path.parent();
     let parts = [
@@ -297,7 +299,7 @@ pub(super) fn remove_leftovers(temp_dir: &Path) -> io::Result<u64> {
                 removed += 1;
             }
             Ok(_) => {}
-            // Published or removed in the meantime.
+            // The file was published or removed after it was listed.
             Err(Errno::NOENT) => {}
             Err(error) => return Err(error.into()),
         }
@@ -332,8 +334,8 @@ fn is_abandoned(file: &File) -> io::Result<bool> {
     }
 }
 
-/// Tries to lock a file. Returns false if it is locked by another process, or has been unlinked. Where the file system has no
-/// locks, the file counts as locked for this process.
+/// Tries to lock a file. Returns false if another process has locked it, or if it has been
+/// unlinked. On a file system without locks, locking counts as successful.
 pub(super) fn try_lock(file: &File) -> io::Result<bool> {
     match flock(file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file.metadata()?.nlink() > 0),

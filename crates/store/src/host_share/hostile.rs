@@ -1,5 +1,6 @@
-//! Tests that malicious entries among a host's registered stores cannot affect a protected tree.
-//! `crates/testkit/hostile-cases.md` lists the cases.
+//! Tests that plant malicious entries in the directory where a host's stores are registered, in
+//! other stores, and in place of claim (lock) files. Lookups must never change a directory outside
+//! the stores, called the protected tree. `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 
@@ -9,10 +10,9 @@ use rustix::fs::{CWD, FileType, Mode};
 
 use super::*;
 
-/// A case: its name, what it plants among the stores, and the expected result of the first lookup.
+/// A case's name, a function that plants the entry, and the expected result of `copy_or_claim`.
 type Case = (&'static str, fn(&Host), Answer);
 
-/// The expected result of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Answer {
     Stored,
@@ -23,9 +23,9 @@ enum Answer {
 #[test]
 fn other_stores_are_not_trusted_and_hostile_entries_hide_none() {
     let cases: Vec<Case> = [entries(), contents(), claims()].concat();
-    for (case, plant, wanted) in &cases {
-        let takes_root = case.ends_with("another-user") || case.ends_with("device");
-        if takes_root && !require_root(case) {
+    for (case, plant, expected) in &cases {
+        let needs_root = case.ends_with("another-user") || case.ends_with("device");
+        if needs_root && !require_root(case) {
             continue;
         }
         let host = Host::new();
@@ -39,14 +39,14 @@ fn other_stores_are_not_trusted_and_hostile_entries_hide_none() {
             Ok(ShareResult::InProgress(_)) => panic!("{case}: there is no claim"),
             Err(_) => Answer::Refused,
         };
-        assert_eq!(answer, *wanted, "{case}");
-        let held = host.own.contains(tree().digest);
-        assert_eq!(held.is_some(), answer == Answer::Stored, "{case}");
+        assert_eq!(answer, *expected, "{case}");
+        let stored_length = host.own.contains(tree().digest);
+        assert_eq!(stored_length.is_some(), answer == Answer::Stored, "{case}");
         host.protected.assert_untouched(case);
-        // A store that has the contents is found despite all other entries.
+        // The planted entry must not prevent finding the file in an honest store.
         if answer == Answer::Claimed {
             let honest = host.store("honest", CONTENTS);
-            let _entered =
+            let _registration =
                 HostShare::register(&host.shared, &honest, "honest", StoreOwner::Worker).unwrap();
             let shared = host.host_share.copy_or_claim(&host.own, tree()).unwrap();
             assert!(matches!(shared, ShareResult::Stored), "{case}");
@@ -55,25 +55,26 @@ fn other_stores_are_not_trusted_and_hostile_entries_hide_none() {
         host.protected.assert_untouched(case);
     }
     joins();
-    let joins = [
+    let registration_cases = [
         "share/directory-is-a-link",
         "share/directory-is-open",
         "share/directory-of-another-user",
     ];
-    assert_listed("share", cases.iter().map(|(case, ..)| *case).chain(joins));
+    assert_listed("share", cases.iter().map(|(case, ..)| *case).chain(registration_cases));
 }
 
-/// A directory that other users can access is not used.
+/// Checks that registration fails if the directory is a symbolic link, is accessible to others, or
+/// belongs to another user.
 fn joins() {
     let host = Host::new();
-    let alone = host.dir.path().join("alone");
-    fs::create_dir(&alone).unwrap();
-    for (case, to) in [
+    let private_dir = host.dir.path().join("alone");
+    fs::create_dir(&private_dir).unwrap();
+    for (case, link_target) in [
         ("a link", host.protected.path()),
-        ("a link to a good one", &alone),
+        ("a link to a good one", &private_dir),
     ] {
         let link = host.dir.path().join("link");
-        symlink(to, &link).unwrap();
+        symlink(link_target, &link).unwrap();
         assert!(
             HostShare::register(&link, &host.own, "x", StoreOwner::Worker).is_err(),
             "{case}"
@@ -81,16 +82,16 @@ fn joins() {
         fs::remove_file(link).unwrap();
     }
     for mode in [0o755, 0o710, 0o1777] {
-        fs::set_permissions(&alone, fs::Permissions::from_mode(mode)).unwrap();
+        fs::set_permissions(&private_dir, fs::Permissions::from_mode(mode)).unwrap();
         assert!(
-            HostShare::register(&alone, &host.own, "x", StoreOwner::Worker).is_err(),
+            HostShare::register(&private_dir, &host.own, "x", StoreOwner::Worker).is_err(),
             "{mode:o}"
         );
     }
-    fs::set_permissions(&alone, fs::Permissions::from_mode(0o700)).unwrap();
+    fs::set_permissions(&private_dir, fs::Permissions::from_mode(0o700)).unwrap();
     if require_root("share/directory-of-another-user") {
-        std::os::unix::fs::chown(&alone, Some(12_345), None).unwrap();
-        assert!(HostShare::register(&alone, &host.own, "x", StoreOwner::Worker).is_err());
+        std::os::unix::fs::chown(&private_dir, Some(12_345), None).unwrap();
+        assert!(HostShare::register(&private_dir, &host.own, "x", StoreOwner::Worker).is_err());
     }
     host.protected.assert_untouched("a directory to be joined");
 }
@@ -252,7 +253,7 @@ fn claims() -> Vec<Case> {
     ]
 }
 
-/// A registered store, the directory of the host, and a protected tree.
+/// A registered store, the registration directory, and a protected tree.
 struct Host {
     dir: tempfile::TempDir,
     shared: PathBuf,
@@ -265,13 +266,13 @@ impl Host {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let shared = dir.path().join("shared");
-        let own = ContentStore::open(&dir.path().join("own")).unwrap();
-        let host_share = HostShare::register(&shared, &own, "own", StoreOwner::Worker).unwrap();
+        let local_store = ContentStore::open(&dir.path().join("own")).unwrap();
+        let host_share = HostShare::register(&shared, &local_store, "own", StoreOwner::Worker).unwrap();
         let protected = ProtectedTree::create(&dir.path().join("protected"));
         Self {
             dir,
             shared,
-            own,
+            own: local_store,
             host_share,
             protected,
         }
@@ -290,7 +291,7 @@ impl Host {
         symlink(path, self.shared.join("copies-x")).unwrap();
     }
 
-    /// Registers a store in which `plant` creates the contents.
+    /// Registers another store, in which `plant` has replaced the requested file.
     fn replace(&self, plant: impl Fn(&Path)) {
         let store = self.store("rotten", CONTENTS);
         let path = store.path(tree().digest);

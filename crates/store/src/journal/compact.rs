@@ -1,7 +1,8 @@
-//! Compaction: a new generation of segments replaces all earlier ones.
+//! Journal compaction: writes a new set of segment files (a generation) that replaces all earlier
+//! segments.
 //!
 //! The new segments are complete and durable before the manifest names them, and the old ones are
-//! removed only when that manifest is durable. So a complete journal exists at every moment.
+//! removed only when that manifest is durable. A complete journal therefore exists at every moment.
 //!
 //! [`Journal::rewrite`] compacts synchronously. A [`Compaction`] reads and writes in another thread
 //! while the journal stays in use.
@@ -35,8 +36,8 @@ impl Journal {
     pub fn rewrite(&mut self, records: impl Iterator<Item = Vec<u8>>) -> Result<Lsn, JournalError> {
         self.commit()?;
         let header = self.next_generation(self.next)?;
-        let written = write_generation(&self.dir, header, self.limits.segment_bytes, records);
-        self.switch(header.generation, written)?;
+        let write_result = write_generation(&self.dir, header, self.limits.segment_bytes, records);
+        self.switch(header.generation, write_result)?;
         Ok(self.durable)
     }
 
@@ -44,27 +45,27 @@ impl Journal {
     /// No compaction may be running.
     ///
     /// # Errors
-    /// Returns the errors of [`Journal::rewrite`]. Also fails if there are more records than
-    /// numbers up to `last`.
+    /// Returns the errors of [`Journal::rewrite`]. Also fails if there are more than `last`
+    /// records.
     pub fn replace(&mut self, records: Vec<Vec<u8>>, last: Lsn) -> Result<(), JournalError> {
-        let before = last.0.checked_sub(records.len() as u64);
-        let before =
-            before.ok_or_else(|| io::Error::other("there are more records than numbers"))?;
+        let preceding_lsn = last.0.checked_sub(records.len() as u64);
+        let preceding_lsn =
+            preceding_lsn.ok_or_else(|| io::Error::other("there are more records than numbers"))?;
         self.commit()?;
-        let header = self.next_generation(Lsn(before + 1))?;
-        let written = write_generation(
+        let header = self.next_generation(Lsn(preceding_lsn + 1))?;
+        let write_result = write_generation(
             &self.dir,
             header,
             self.limits.segment_bytes,
             records.into_iter(),
         );
-        self.switch(header.generation, written)
+        self.switch(header.generation, write_result)
     }
 
-    /// Begins a compaction of all records that are durable now.
+    /// Commits pending records, and begins a compaction of all records so far.
     ///
     /// # Errors
-    /// Fails if the system provides no random number.
+    /// Fails if the commit fails, or if no random salt can be generated.
     pub fn begin_compaction(&mut self) -> Result<Compaction, JournalError> {
         self.commit()?;
         self.appended = Some(Vec::new());
@@ -85,14 +86,14 @@ impl Journal {
         &mut self,
         compacted: Result<CompactedRecords, JournalError>,
     ) -> Result<(), JournalError> {
-        let committed = self.commit();
+        let commit_result = self.commit();
         let appended = self.appended.take().unwrap_or_default();
         let generation = self.header.generation + 1;
         let CompactedRecords(mut replacement) = compacted.inspect_err(|_| {
             let _ = remove_generation(&self.dir, generation);
         })?;
         let salt = replacement.header.salt;
-        let written = committed.map_err(into_io).and_then(|_| {
+        let write_result = commit_result.map_err(into_io).and_then(|_| {
             let mut buffer = Vec::new();
             for record in appended {
                 replacement.encode(&mut buffer, salt, &record);
@@ -102,10 +103,10 @@ impl Journal {
             replacement.writer.sync()?;
             Ok(replacement)
         });
-        self.switch(generation, written)
+        self.switch(generation, write_result)
     }
 
-    /// The header of the first segment of the next generation.
+    /// Returns the header for the next generation's first segment.
     fn next_generation(&self, lsn: Lsn) -> io::Result<FileHeader> {
         Ok(FileHeader {
             salt: disk::random_u32()?,
@@ -115,27 +116,27 @@ impl Journal {
         })
     }
 
-    /// Switches to the new generation of segments, or removes it if `written` is an error.
+    /// Switches to the new generation of segments, or removes it if `write_result` is an error.
     fn switch(
         &mut self,
         generation: u64,
-        written: io::Result<NewGeneration>,
+        write_result: io::Result<NewGeneration>,
     ) -> Result<(), JournalError> {
         self.check_lock()?;
-        let staged = written.and_then(|replacement| {
+        let staged = write_result.and_then(|replacement| {
             write_new_manifest(&self.dir, replacement.manifest()).map(|()| replacement)
         });
         let replacement = staged.inspect_err(|_| {
-            // If this fails, the manifest does not refer to the files, and the next `open` removes
-            // them.
+            // Ignore errors, because the manifest does not refer to these files and the next `open`
+            // removes them.
             let _ = remove_generation(&self.dir, generation);
         })?;
         self.header = replacement.header;
         self.next = replacement.next;
         self.durable = Lsn(replacement.next.0 - 1);
         self.bytes = replacement.bytes;
-        // Until the switch is known to be durable, nothing may be acknowledged on top of it. Without a writer, the
-        // next commit switches again.
+        // Drop the writer first. If activating the manifest fails, the next commit then writes the
+        // manifest again before it acknowledges anything.
         self.writer = None;
         activate_manifest(&self.dir)?;
         let manifest = replacement.manifest();
@@ -166,14 +167,14 @@ pub struct Compaction {
 pub struct CompactedRecords(NewGeneration);
 
 impl Compaction {
-    /// Calls `each` with every record that the compaction replaces, in order.
+    /// Calls `on_record` with every record that the compaction replaces, in order.
     ///
     /// # Errors
     /// Fails if the journal cannot be read.
-    pub fn read(&self, mut each: impl FnMut(&[u8])) -> Result<(), JournalError> {
+    pub fn read(&self, mut on_record: impl FnMut(&[u8])) -> Result<(), JournalError> {
         let mut replay = Replay::open(&self.dir)?;
         while replay.wanted <= self.last && replay.next()?.is_some() {
-            each(replay.payload());
+            on_record(replay.payload());
         }
         Ok(())
     }
@@ -192,8 +193,8 @@ impl Compaction {
             lsn: Lsn(self.last.0 + 1 - count),
             ..self.header
         };
-        let written = write_generation(&self.dir, header, self.segment_bytes, records.into_iter());
-        Ok(CompactedRecords(written?))
+        let write_result = write_generation(&self.dir, header, self.segment_bytes, records.into_iter());
+        Ok(CompactedRecords(write_result?))
     }
 }
 
@@ -217,7 +218,8 @@ impl NewGeneration {
 
     /// Appends the frame of the next record to `buffer`.
     fn encode(&mut self, buffer: &mut Vec<u8>, salt: u32, record: &[u8]) {
-        // Each record counts as a batch of its own: all are durable before any reader can see one.
+        // Mark all earlier records as durable in this frame, because the whole generation is synced
+        // before any reader can see it.
         encode_frame(buffer, salt, self.next, Lsn(self.next.0 - 1), record);
         self.next.0 += 1;
         self.bytes += (FRAME_HEADER_BYTES + record.len()) as u64;
@@ -238,8 +240,8 @@ fn write_generation(
     };
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     for record in records {
-        let more = (FRAME_HEADER_BYTES + record.len()) as u64;
-        let is_full = !replacement.writer.has_room(buffer.len() as u64, more);
+        let frame_bytes = (FRAME_HEADER_BYTES + record.len()) as u64;
+        let is_full = !replacement.writer.has_room(buffer.len() as u64, frame_bytes);
         if is_full || buffer.len() >= BUFFER_BYTES {
             replacement.writer.write(&buffer)?;
             buffer.clear();

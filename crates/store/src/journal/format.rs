@@ -1,5 +1,6 @@
-//! The on-disk format of a journal: file headers, frames and file names. `crates/store/README.md`
-//! specifies it.
+//! The on-disk format of a journal: file headers, record frames and file names. A journal consists
+//! of segment files, which hold the records, and a manifest that names the valid segments.
+//! `crates/store/README.md` specifies the format.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,9 +12,10 @@ use super::error::JournalError;
 /// The header of a segment or manifest, which identifies the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FileHeader {
-    /// Part of every checksum of a generation, so that no payload can contain bytes that look like a frame.
+    /// A random value mixed into every frame checksum, so that a payload cannot be crafted to look
+    /// like a valid frame.
     pub(super) salt: u32,
-    /// Counted from 1; every compaction increases it.
+    /// Identifies the current set of segments. Starts at 1 and increases with every compaction.
     pub(super) generation: u64,
     /// In a segment, the segment's number, counted from 1. In the manifest, the last segment's
     /// number.
@@ -62,12 +64,12 @@ impl FileHeader {
                 version,
             });
         }
-        let mut whole = [0; FILE_HEADER_BYTES];
-        let there = bytes.len().min(FILE_HEADER_BYTES);
-        whole[..there].copy_from_slice(&bytes[..there]);
-        let wanted = u32::from_le_bytes(array(&whole, 40));
-        let found = crc32fast::hash(&whole[..40]);
-        if found != wanted || there < FILE_HEADER_BYTES || version < VERSION {
+        let mut padded = [0; FILE_HEADER_BYTES];
+        let available = bytes.len().min(FILE_HEADER_BYTES);
+        padded[..available].copy_from_slice(&bytes[..available]);
+        let wanted = u32::from_le_bytes(array(&padded, 40));
+        let found = crc32fast::hash(&padded[..40]);
+        if found != wanted || available < FILE_HEADER_BYTES || version < VERSION {
             return Err(JournalError::Corrupt {
                 file: file.into(),
                 at: 0,
@@ -77,10 +79,10 @@ impl FileHeader {
             });
         }
         Ok(Self {
-            salt: u32::from_le_bytes(array(&whole, 12)),
-            generation: u64::from_le_bytes(array(&whole, 16)),
-            number: u64::from_le_bytes(array(&whole, 24)),
-            lsn: Lsn(u64::from_le_bytes(array(&whole, 32))),
+            salt: u32::from_le_bytes(array(&padded, 12)),
+            generation: u64::from_le_bytes(array(&padded, 16)),
+            number: u64::from_le_bytes(array(&padded, 24)),
+            lsn: Lsn(u64::from_le_bytes(array(&padded, 32))),
         })
     }
 }
@@ -97,7 +99,7 @@ impl FileKind {
 /// The header of a record's frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Frame {
-    /// Bytes of payload.
+    /// The payload's length in bytes.
     pub(super) len: u32,
     /// The frame's checksum, computed with this field set to the salt.
     pub(super) crc: u32,
@@ -118,7 +120,7 @@ impl Frame {
         }
     }
 
-    /// Bytes of the whole frame, payload included.
+    /// Returns the length of the whole frame, including the payload.
     pub(super) fn bytes(self) -> u64 {
         FRAME_HEADER_BYTES as u64 + u64::from(self.len)
     }
@@ -143,7 +145,7 @@ impl Frame {
 /// Appends the frame of a record to `out`.
 ///
 /// # Panics
-/// If the payload is longer than [`RECORD_BYTES_MAX`], which no record of ours may be.
+/// Panics if the payload is longer than [`RECORD_BYTES_MAX`].
 pub(super) fn encode_frame(out: &mut Vec<u8>, salt: u32, lsn: Lsn, durable: Lsn, payload: &[u8]) {
     assert!(
         payload.len() <= RECORD_BYTES_MAX as usize,
@@ -177,7 +179,7 @@ pub(super) fn temporary_path(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// The kind of a file in the directory, by its name.
+/// The kind of a file in the journal's directory, as parsed from its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileName {
     /// A segment, with generation and number.
@@ -190,15 +192,15 @@ pub(super) enum FileName {
 
 impl FileName {
     pub(super) fn parse(name: &str) -> Self {
-        let finished = name.strip_suffix(".tmp");
-        let segment = finished
+        let without_tmp_suffix = name.strip_suffix(".tmp");
+        let segment = without_tmp_suffix
             .unwrap_or(name)
             .strip_suffix(".seg")
             .and_then(|stem| {
                 let (generation, number) = stem.split_once('-')?;
                 Some((twenty_digits(generation)?, twenty_digits(number)?))
             });
-        match (segment, finished) {
+        match (segment, without_tmp_suffix) {
             (Some(_), Some(_)) | (None, Some("manifest")) => Self::Unfinished,
             (Some((generation, number)), None) => Self::Segment(generation, number),
             (None, Some(_) | None) => Self::Other,
@@ -222,25 +224,29 @@ pub(super) fn list_files(dir: &Path) -> io::Result<Vec<(PathBuf, FileName)>> {
 }
 
 fn twenty_digits(text: &str) -> Option<u64> {
-    let plain = text.len() == 20 && text.bytes().all(|byte| byte.is_ascii_digit());
-    if plain { text.parse().ok() } else { None }
+    let is_valid = text.len() == 20 && text.bytes().all(|byte| byte.is_ascii_digit());
+    if is_valid { text.parse().ok() } else { None }
 }
 
-/// Returns the `N` bytes at `at`, padded with zeros.
-fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    std::array::from_fn(|i| bytes.get(at + i).copied().unwrap_or(0))
+/// Returns the `N` bytes at `offset`, padded with zeros.
+fn array<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+    std::array::from_fn(|i| bytes.get(offset + i).copied().unwrap_or(0))
 }
 
 /// The base format version, used by all journal segments.
 pub(super) const VERSION: u16 = 1;
-/// The manifest's version if the daemon's store may have segments. The layout is the same, but
-/// releases that would miss the contents of those segments refuse the state.
+/// The manifest version used once the daemon's content store may pack small objects into its own
+/// segment files. The layout is unchanged. The higher number makes older releases, which cannot
+/// read those objects, refuse to open the state.
 pub(super) const VERSION_WITH_SEGMENTS: u16 = 2;
-/// Magic 8, version 2, zero 2, salt 4, generation 8, number 8, lsn 8, checksum 4.
+/// The length of a file header. Its fields and their sizes in bytes are: magic (8), version (2),
+/// padding (2), salt (4), generation (8), number (8), LSN (8) and checksum (4).
 pub(super) const FILE_HEADER_BYTES: usize = 44;
-/// Length 4, checksum 4, lsn 8, durable 8.
+/// The length of a frame header. Its fields and their sizes in bytes are: payload length (4),
+/// checksum (4), LSN (8) and last durable LSN (8).
 pub(super) const FRAME_HEADER_BYTES: usize = 24;
-/// The longest record. A task's specification is at most a few MiB; a length beyond this is damage, not data.
+/// The maximum payload length. A task's specification is at most a few MiB, so a larger length
+/// indicates corruption.
 pub const RECORD_BYTES_MAX: u32 = 16 << 20;
 
 #[cfg(test)]
@@ -269,13 +275,13 @@ mod tests {
 
         let mut frame = Vec::new();
         encode_frame(&mut frame, 0x0403_0201, Lsn(9), Lsn(8), b"hi");
-        let image = b"\x02\0\0\0\x01\x02\x03\x04\x09\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0hi";
+        let salted_frame = b"\x02\0\0\0\x01\x02\x03\x04\x09\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0hi";
         assert_eq!(
             frame[4..8],
-            crc32fast::hash(image).to_le_bytes(),
+            crc32fast::hash(salted_frame).to_le_bytes(),
             "a changed frame needs a new VERSION"
         );
-        assert_eq!((&frame[..4], &frame[8..]), (&image[..4], &image[8..]));
+        assert_eq!((&frame[..4], &frame[8..]), (&salted_frame[..4], &salted_frame[8..]));
     }
 
     #[test]
@@ -288,7 +294,7 @@ mod tests {
             FileName::Unfinished
         );
         assert_eq!(FileName::parse("manifest.tmp"), FileName::Unfinished);
-        for foreign in [
+        for other_name in [
             "manifest",
             "lock",
             "notes.tmp",
@@ -297,7 +303,7 @@ mod tests {
             ".tmp",
             "",
         ] {
-            assert_eq!(FileName::parse(foreign), FileName::Other, "{foreign}");
+            assert_eq!(FileName::parse(other_name), FileName::Other, "{other_name}");
         }
     }
 }

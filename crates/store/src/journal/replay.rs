@@ -1,4 +1,4 @@
-//! Reads a whole journal in order, without changing it.
+//! Reads a journal's records in order, across all of its segment files, without modifying it.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -30,16 +30,17 @@ pub struct Report {
     pub records: u64,
     /// The size of the complete records, including their frames.
     pub bytes: u64,
-    /// The last record; the number before the first one if there is none.
+    /// The number of the last record. In an empty journal, this is one less than the next record's
+    /// number.
     pub last: Lsn,
     /// The bytes that opening the journal would remove.
     pub torn: Option<Torn>,
 }
 
-/// Reads a whole journal and checks every byte that matters, without the lock and without changing anything.
+/// Reads a whole journal and verifies all headers and records. Takes no lock and modifies nothing.
 ///
-/// If the journal is in use, the current batch may look torn, and a compaction may remove a file
-/// ([`JournalError::Missing`]): try again.
+/// If the journal is in use, the batch being written may look torn, and a concurrent compaction may
+/// cause [`JournalError::Missing`]. Retry in those cases.
 ///
 /// # Errors
 /// Returns the errors of [`Journal::open`](super::Journal::open), except for the lock error.
@@ -49,7 +50,8 @@ pub fn verify(dir: &Path) -> Result<Report, JournalError> {
     Ok(replay.report())
 }
 
-/// Reads the records of a journal one by one, without the lock and without changing anything; see [`verify`].
+/// Returns an iterator over a journal's records. Like [`verify`], it takes no lock and modifies
+/// nothing.
 ///
 /// # Errors
 /// Fails if the manifest or the first segment cannot be used.
@@ -80,7 +82,7 @@ impl Iterator for Records {
     }
 }
 
-/// A journal being read from its first record on.
+/// A cursor that reads a journal from its first record.
 pub(super) struct Replay {
     dir: PathBuf,
     pub(super) manifest: FileHeader,
@@ -89,9 +91,10 @@ pub(super) struct Replay {
     /// The following segment. Its first record number marks the end of the current segment, even if
     /// the current file has more bytes.
     next_segment: Option<SegmentReader>,
-    /// The record to be read next.
+    /// The number that the next record must have.
     pub(super) wanted: Lsn,
-    /// The beginning of the last batch, if it is in the current segment.
+    /// The offset in the current segment at which the latest batch (the records of one commit)
+    /// starts.
     pub(super) batch_at: u64,
     /// The `durable` field of the last frame read. A change marks the start of a new batch.
     batch_after: Option<Lsn>,
@@ -120,7 +123,8 @@ impl Replay {
         Ok(replay)
     }
 
-    /// Reads the next record into [`payload`](Self::payload); `None` at the end, torn or clean.
+    /// Reads the next record into [`payload`](Self::payload). Returns `None` at the end of the
+    /// journal or at a torn tail.
     pub(super) fn next(&mut self) -> Result<Option<Lsn>, JournalError> {
         while let Some(next_segment) = self
             .next_segment
@@ -161,16 +165,16 @@ impl Replay {
         }
     }
 
-    /// Checks whether the journal may end here.
+    /// Decides whether the place where reading stopped is a clean end, a torn tail or corruption.
     fn check_end(&mut self, checksums: Checksums) -> Result<(), JournalError> {
         let at = self.segment.at;
         let tail_state = self.segment.examine_tail(self.wanted)?;
-        let acknowledged = match &self.next_segment {
+        let acknowledged_end = match &self.next_segment {
             Some(next_segment) => Some(next_segment.header.lsn),
             None if self.manifest.lsn >= self.wanted => Some(Lsn(self.manifest.lsn.0 + 1)),
             None => None,
         };
-        match (tail_state, acknowledged) {
+        match (tail_state, acknowledged_end) {
             (TailState::Clean, Some(next)) => Err(self.gap_error(at, next)),
             (TailState::Corrupt, _) | (TailState::Torn(_), Some(_)) => {
                 let Checksums { found, wanted } = checksums;

@@ -1,4 +1,5 @@
-//! Reads one segment, and distinguishes a torn write from corruption.
+//! Reads one journal segment file, and distinguishes a torn write (an unacknowledged write
+//! interrupted by a crash) from corruption.
 //!
 //! A batch is written only after the previous batch is durable. If a bad frame is followed by an
 //! intact frame of a later batch, the bad frame was already acknowledged, so the file is corrupt.
@@ -39,7 +40,7 @@ pub(super) enum ReadStep {
     Stop(Checksums),
 }
 
-/// The checksums at a place without an intact frame.
+/// The computed and the stored checksum of an invalid frame.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Checksums {
     pub(super) found: u32,
@@ -58,7 +59,7 @@ pub(super) enum TailState {
 }
 
 impl SegmentReader {
-    /// Opens the segment of this number and checks that it belongs to the journal of `manifest`.
+    /// Opens segment `number` and checks that it matches `manifest`.
     pub(super) fn open(
         dir: &Path,
         manifest: FileHeader,
@@ -94,13 +95,13 @@ impl SegmentReader {
 
     /// Reads one frame. After a [`ReadStep::Stop`] there is nothing more to read.
     pub(super) fn read_frame(&mut self) -> io::Result<ReadStep> {
-        let left = self.size.saturating_sub(self.at);
+        let bytes_left = self.size.saturating_sub(self.at);
         let mut header = [0; FRAME_HEADER_BYTES];
-        let there = left.min(FRAME_HEADER_BYTES as u64) as usize;
-        self.input.read_exact(&mut header[..there])?;
+        let available = bytes_left.min(FRAME_HEADER_BYTES as u64) as usize;
+        self.input.read_exact(&mut header[..available])?;
         let frame = Frame::decode(&header);
         let mut hasher = frame.hasher(self.header.salt);
-        if frame.len > RECORD_BYTES_MAX || frame.bytes() > left {
+        if frame.len > RECORD_BYTES_MAX || frame.bytes() > bytes_left {
             return Ok(ReadStep::Stop(Checksums {
                 found: hasher.finalize(),
                 wanted: frame.crc,
@@ -120,25 +121,25 @@ impl SegmentReader {
         Ok(ReadStep::Record(frame))
     }
 
-    /// Classifies the bytes at `at`, where the record `wanted` should begin.
+    /// Classifies the bytes at `at`, where the record `expected_lsn` should begin.
     ///
     /// Reads the rest of the file up to twice, in pieces.
-    pub(super) fn examine_tail(&self, wanted: Lsn) -> io::Result<TailState> {
+    pub(super) fn examine_tail(&self, expected_lsn: Lsn) -> io::Result<TailState> {
         let Some(end) = self.find_last_written(self.at)? else {
             return Ok(TailState::Clean);
         };
         let torn = TailState::Torn(end + 1 - self.at);
-        let Some((mut at, mut frame)) = self.find_whole_frame(self.at + 1, end, wanted)? else {
+        let Some((mut at, mut frame)) = self.find_whole_frame(self.at + 1, end, expected_lsn)? else {
             return Ok(torn);
         };
         if !self.has_hole(self.at, at)? {
             return Ok(TailState::Corrupt);
         }
         loop {
-            if frame.durable >= wanted {
+            if frame.durable >= expected_lsn {
                 return Ok(TailState::Corrupt);
             }
-            match self.find_whole_frame(at + frame.bytes(), end, wanted)? {
+            match self.find_whole_frame(at + frame.bytes(), end, expected_lsn)? {
                 Some(next) => (at, frame) = next,
                 None => return Ok(torn),
             }
@@ -162,14 +163,14 @@ impl SegmentReader {
         Ok(last)
     }
 
-    /// Finds the first intact frame of a record after `wanted` that begins in `from..=end`.
+    /// Finds the first intact frame of a record after `expected_lsn` that begins in `from..=end`.
     fn find_whole_frame(
         &self,
         from: u64,
         end: u64,
-        wanted: Lsn,
+        expected_lsn: Lsn,
     ) -> io::Result<Option<(u64, Frame)>> {
-        let farthest = wanted
+        let lsn_max = expected_lsn
             .0
             .saturating_add(end.saturating_sub(self.at) / FRAME_HEADER_BYTES as u64 + 1);
         let mut piece = vec![0; READ_BYTES];
@@ -178,12 +179,12 @@ impl SegmentReader {
             let count = self.read_available(&mut piece, at)?;
             for (i, header) in piece[..count].windows(FRAME_HEADER_BYTES).enumerate() {
                 let (at, frame) = (at + i as u64, Frame::decode(header));
-                let plausible = frame.len <= RECORD_BYTES_MAX
-                    && frame.lsn > wanted
-                    && frame.lsn.0 <= farthest
+                let is_plausible = frame.len <= RECORD_BYTES_MAX
+                    && frame.lsn > expected_lsn
+                    && frame.lsn.0 <= lsn_max
                     && frame.durable < frame.lsn
                     && at <= end;
-                if plausible && self.is_whole(at, frame)? {
+                if is_plausible && self.is_whole(at, frame)? {
                     return Ok(Some((at, frame)));
                 }
             }
@@ -203,8 +204,8 @@ impl SegmentReader {
         let mut hasher = frame.hasher(self.header.salt);
         let mut piece = vec![0; READ_BYTES.min(frame.len as usize)];
         while at < end {
-            let want = piece.len().min((end - at) as usize);
-            let count = self.read_available(&mut piece[..want], at)?;
+            let read_length = piece.len().min((end - at) as usize);
+            let count = self.read_available(&mut piece[..read_length], at)?;
             if count == 0 {
                 return Ok(false);
             }
@@ -214,36 +215,37 @@ impl SegmentReader {
         Ok(hasher.finalize() == frame.crc)
     }
 
-    /// Returns whether a whole sector of `from..until`, or the rest of the first one, is zero.
+    /// Returns whether `from..until` contains a zeroed sector, which indicates a write that never
+    /// reached the disk. The first sector is checked only from `from` onwards.
     fn has_hole(&self, from: u64, until: u64) -> io::Result<bool> {
         let mut at = from;
         loop {
-            let stop = (at / SECTOR_BYTES + 1) * SECTOR_BYTES;
-            if stop > until {
+            let sector_end = (at / SECTOR_BYTES + 1) * SECTOR_BYTES;
+            if sector_end > until {
                 return Ok(false);
             }
             let mut sector = [1; SECTOR_BYTES as usize];
-            let piece = &mut sector[..(stop - at) as usize];
+            let piece = &mut sector[..(sector_end - at) as usize];
             self.input.get_ref().read_exact_at(piece, at)?;
             if piece.len() >= HOLE_BYTES_MIN && piece.iter().all(|byte| *byte == 0) {
                 return Ok(true);
             }
-            at = stop;
+            at = sector_end;
         }
     }
 
     /// Reads into `piece` from offset `at`, up to the length that the file had when it was opened.
     fn read_available(&self, piece: &mut [u8], at: u64) -> io::Result<usize> {
-        let there = piece.len().min(self.size.saturating_sub(at) as usize);
+        let available = piece.len().min(self.size.saturating_sub(at) as usize);
         let mut count = 0;
-        while count < there {
+        while count < available {
             match self
                 .input
                 .get_ref()
-                .read_at(&mut piece[count..there], at + count as u64)?
+                .read_at(&mut piece[count..available], at + count as u64)?
             {
                 0 => break,
-                more => count += more,
+                read_count => count += read_count,
             }
         }
         Ok(count)
@@ -261,9 +263,10 @@ pub(super) fn open_file(path: &Path) -> Result<File, JournalError> {
     })
 }
 
-/// Bytes of one read; larger reads are no faster than 256 KiB.
+/// The read buffer size. Larger reads are no faster.
 const READ_BYTES: usize = 256 << 10;
 /// The unit that a disk writes completely or not at all.
 const SECTOR_BYTES: u64 = 512;
-/// Length and checksum of a frame are never both zero, so fewer zeros than this do not prove a hole.
+/// The shortest run of zeros that counts as unwritten. A valid frame can start with fewer zeros,
+/// but its length and checksum (8 bytes) are never both zero.
 const HOLE_BYTES_MIN: usize = 8;

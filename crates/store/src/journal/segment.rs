@@ -1,4 +1,5 @@
-//! Writes segments and the manifest.
+//! Writes a journal's segment files, which hold the records, and the manifest that names the valid
+//! segments.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -14,7 +15,7 @@ use super::replay::Replay;
 use super::scan::SegmentReader;
 use crate::disk;
 
-/// Appends records to the last segment, through a descriptor that has never failed.
+/// Appends records to the last segment. A writer is discarded after its first IO error.
 #[derive(Debug)]
 pub(super) struct SegmentWriter {
     file: File,
@@ -27,7 +28,7 @@ pub(super) struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// Creates a durable, empty segment with this header, and replaces an existing one of that number.
+    /// Creates and syncs an empty segment, replacing any existing segment with the same number.
     pub(super) fn create(dir: &Path, header: FileHeader, segment_bytes: u64) -> io::Result<Self> {
         let path = segment_path(dir, header.generation, header.number);
         let file = write_temporary(&path, &header.encode(FileKind::Segment))?;
@@ -47,15 +48,15 @@ impl SegmentWriter {
     /// The last batch is rewritten because an earlier process's fsync may have failed. The kernel
     /// then marks pages as clean although they never reached the disk.
     pub(super) fn resume(replay: &Replay, segment_bytes: u64) -> io::Result<Self> {
-        let SegmentReader { path, at, .. } = &replay.segment;
-        let (mut from, at) = (replay.batch_at, *at);
+        let SegmentReader { path, at: end_offset, .. } = &replay.segment;
+        let (mut from, end_offset) = (replay.batch_at, *end_offset);
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         if replay.torn.is_some() {
-            disk::set_len(&file, at)?;
+            disk::set_len(&file, end_offset)?;
         }
         let mut piece = vec![0; PIECE_BYTES];
-        while from < at {
-            let count = PIECE_BYTES.min((at - from) as usize);
+        while from < end_offset {
+            let count = PIECE_BYTES.min((end_offset - from) as usize);
             file.read_exact_at(&mut piece[..count], from)?;
             disk::write_at(&file, &piece[..count], from)?;
             from += count as u64;
@@ -63,27 +64,27 @@ impl SegmentWriter {
         disk::sync_all(&file)?;
         Ok(Self {
             file,
-            at,
-            reserved: at,
+            at: end_offset,
+            reserved: end_offset,
             segment_bytes,
         })
     }
 
-    /// Returns whether `more` bytes fit after `pending` buffered bytes. An empty segment accepts
+    /// Returns whether `additional_bytes` bytes fit after `pending` buffered bytes. An empty segment accepts
     /// any length.
-    pub(super) fn has_room(&self, pending: u64, more: u64) -> bool {
+    pub(super) fn has_room(&self, pending: u64, additional_bytes: u64) -> bool {
         let end = self.at + pending;
-        end == FILE_HEADER_BYTES as u64 || end + more <= self.segment_bytes
+        end == FILE_HEADER_BYTES as u64 || end + additional_bytes <= self.segment_bytes
     }
 
     /// Appends bytes. After an error this writer must be dropped.
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.at + bytes.len() as u64;
         if end > self.reserved {
-            let left = self.segment_bytes.saturating_sub(self.reserved);
-            let more = RESERVE_BYTES.min(left).max(end - self.reserved);
-            disk::reserve(&self.file, self.reserved, more);
-            self.reserved += more;
+            let capacity_left = self.segment_bytes.saturating_sub(self.reserved);
+            let additional_bytes = RESERVE_BYTES.min(capacity_left).max(end - self.reserved);
+            disk::reserve(&self.file, self.reserved, additional_bytes);
+            self.reserved += additional_bytes;
         }
         disk::write_at(&self.file, bytes, self.at)?;
         self.at = end;
@@ -96,7 +97,8 @@ impl SegmentWriter {
     }
 }
 
-/// Writes the next manifest beside the current manifest, and keeps its format version.
+/// Writes the next manifest to a temporary file, keeping the current format version.
+/// `activate_manifest` puts it in place.
 pub(super) fn write_new_manifest(dir: &Path, header: FileHeader) -> io::Result<()> {
     write_temporary(
         &manifest_path(dir),
@@ -105,11 +107,13 @@ pub(super) fn write_new_manifest(dir: &Path, header: FileHeader) -> io::Result<(
     .map(drop)
 }
 
-/// Makes releases that cannot read a store's segments refuse the journal in `dir`. The caller has
-/// opened the journal, and does not write to it during this call.
+/// Raises the format version of the journal in `dir`, so that older releases refuse to open it.
+/// Call this before the daemon's content store first packs small objects into segment files, which
+/// those releases cannot read. The caller must have the journal open, and must not write to it
+/// during this call.
 ///
 /// # Errors
-/// Fails if the manifest cannot be replaced. The store must then get no segments.
+/// Fails if the manifest cannot be replaced. The content store must then not use segment files.
 pub fn require_segment_support(dir: &Path) -> Result<(), JournalError> {
     if manifest_version(dir)? < VERSION_WITH_SEGMENTS {
         let header = super::replay::read_manifest(dir)?;
@@ -152,17 +156,17 @@ pub(super) fn remove_leftovers(dir: &Path, manifest: FileHeader) -> io::Result<(
 }
 
 /// Removes the segments of a generation, and unfinished files.
-pub(super) fn remove_generation(dir: &Path, gone: u64) -> io::Result<()> {
+pub(super) fn remove_generation(dir: &Path, removed_generation: u64) -> io::Result<()> {
     remove_names(dir, |name| match name {
-        FileName::Segment(generation, _) => generation == gone,
+        FileName::Segment(generation, _) => generation == removed_generation,
         FileName::Unfinished => true,
         FileName::Other => false,
     })
 }
 
-fn remove_names(dir: &Path, is_gone: impl Fn(FileName) -> bool) -> io::Result<()> {
+fn remove_names(dir: &Path, should_remove: impl Fn(FileName) -> bool) -> io::Result<()> {
     for (path, name) in list_files(dir)? {
-        if is_gone(name) {
+        if should_remove(name) {
             disk::remove(&path)?;
         }
     }
@@ -177,7 +181,8 @@ fn write_temporary(path: &Path, bytes: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// Space reserved at a time: enough for a thousand small commits, and not too much for a small tmpfs.
+/// How much space is preallocated at a time: enough for a thousand small commits, but not too much
+/// for a small tmpfs.
 const RESERVE_BYTES: u64 = 4 << 20;
-/// Bytes of the last batch that are copied at a time.
+/// The buffer size for rewriting the last batch.
 const PIECE_BYTES: usize = 1 << 20;

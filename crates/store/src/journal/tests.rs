@@ -1,5 +1,5 @@
-//! Tests of the journal. `tests/damage.rs` changes bytes on disk, `tests/faults.rs` makes system
-//! calls fail.
+//! Basic journal tests and shared helpers. `tests/damage.rs` corrupts bytes on disk,
+//! `tests/faults.rs` makes system calls fail, and `tests/compaction.rs` covers compaction.
 
 use std::path::Path;
 
@@ -65,11 +65,11 @@ fn a_batch_of_any_size_costs_one_write_and_one_sync() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = Journal::open(dir.path(), Limits::default(), |_, _| {}).unwrap();
     for size in [1, 1_000] {
-        let (_, steps) = fault::with(NEVER, Errno::IO, || {
+        let (_, call_count) = fault::with(NEVER, Errno::IO, || {
             append_all(&mut journal, &vec!["a record"; size]);
             journal.commit().unwrap()
         });
-        assert_eq!(steps, 2);
+        assert_eq!(call_count, 2);
     }
     drop(journal);
     assert_eq!(verify(dir.path()).unwrap().records, 1_001);
@@ -100,10 +100,10 @@ fn segments_follow_one_another_and_a_long_batch_stays_whole() {
 fn a_second_opener_is_refused_and_readers_are_not() {
     let dir = tempfile::tempdir().unwrap();
     let mut journal = filled(dir.path(), &["a"]);
-    let refused = Journal::open(dir.path(), SMALL, |_, _| {}).unwrap_err();
+    let error = Journal::open(dir.path(), SMALL, |_, _| {}).unwrap_err();
     assert!(
-        matches!(&refused, JournalError::Locked { by: Some(by), .. } if by.pid == std::process::id()),
-        "{refused}"
+        matches!(&error, JournalError::Locked { by: Some(by), .. } if by.pid == std::process::id()),
+        "{error}"
     );
     assert_eq!(verify(dir.path()).unwrap().records, 1);
     let exported: Vec<_> = read(dir.path()).unwrap().map(Result::unwrap).collect();
@@ -135,7 +135,7 @@ fn files_that_are_not_the_journals_are_left_alone() {
     assert_eq!(std::fs::read(&notes).unwrap(), b"mine");
 }
 
-/// Segments so short that a few records fill one.
+/// Limits under which a few records fill a segment.
 const SMALL: Limits = Limits { segment_bytes: 256 };
 /// A fault plan in which nothing fails; it only counts calls.
 const NEVER: Plan = Plan::Once(u32::MAX);
@@ -160,7 +160,8 @@ fn append_all(journal: &mut Journal, records: &[&str]) {
     }
 }
 
-/// Returns the records as `"lsn payload"` after opening the journal, and checks that `read` returns the same.
+/// Opens the journal and returns its records as `"lsn payload"`. Also checks that `read` returns
+/// the same records.
 fn replayed(dir: &Path) -> Vec<String> {
     let describe =
         |lsn: Lsn, payload: &[u8]| format!("{} {}", lsn.0, String::from_utf8_lossy(payload));

@@ -1,4 +1,5 @@
-//! Tests of malicious entries under the file names that Muster uses in a state directory.
+//! Tests that plant malicious entries under the file names that Muster uses in a state directory.
+//! Muster must not follow them into another directory, called the protected tree.
 //! `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::fs;
@@ -10,12 +11,13 @@ use rustix::fs::{CWD, Mode};
 use super::*;
 use crate::journal::{Journal, Limits};
 
-/// A case: its name, what it plants in a directory, and whether the directory can still be locked.
+/// A case's name, a function that plants the entry, and whether locking should still succeed. The
+/// function gets the state directory and the protected tree.
 type Case = (&'static str, fn(&Path, &Path), bool);
 
 #[test]
 fn hostile_state_entries_cannot_modify_other_files() {
-    let locks: [Case; 6] = [
+    let lock_cases: [Case; 6] = [
         (
             "state/lock-is-a-link",
             |dir, protected| symlink(protected.join("precious"), dir.join("lock")).unwrap(),
@@ -49,45 +51,46 @@ fn hostile_state_entries_cannot_modify_other_files() {
             true,
         ),
     ];
-    for (case, plant, is_locked) in locks {
+    for (case, plant, can_lock) in lock_cases {
         let dir = tempfile::tempdir().unwrap();
         let protected = ProtectedTree::create(&dir.path().join("protected"));
         plant(dir.path(), protected.path());
         match DirLock::acquire(dir.path()) {
-            Ok(_) => assert!(is_locked, "{case}"),
+            Ok(_) => assert!(can_lock, "{case}"),
             Err(error) => {
-                let is_named = matches!(error, LockError::NotAFile { .. });
-                assert!(is_named && !is_locked, "{case}: {error}");
+                let is_not_a_file = matches!(error, LockError::NotAFile { .. });
+                assert!(is_not_a_file && !can_lock, "{case}: {error}");
             }
         }
         fs::remove_file(dir.path().join("lock")).ok();
         protected.assert_untouched(case);
     }
-    let journal = "state/unfinished-journal-is-links";
-    unfinished_journal(journal);
+    let journal_case = "state/unfinished-journal-is-links";
+    unfinished_journal(journal_case);
     assert_listed(
         "state",
-        locks.iter().map(|(case, ..)| *case).chain([journal]),
+        lock_cases.iter().map(|(case, ..)| *case).chain([journal_case]),
     );
 }
 
-/// Creates a journal in a directory with symbolic links at the paths of its temporary files.
+/// Checks that a journal is created normally although there are symbolic links at the paths of its
+/// temporary files.
 fn unfinished_journal(case: &str) {
     let dir = tempfile::tempdir().unwrap();
     let protected = ProtectedTree::create(&dir.path().join("protected"));
-    let [model, state] = ["model", "state"].map(|name| dir.path().join(name));
+    let [reference_dir, state] = ["model", "state"].map(|name| dir.path().join(name));
     fs::create_dir(&state).unwrap();
-    drop(Journal::open(&model, Limits::default(), |_, _| {}).unwrap());
-    let mut planted = 0;
-    for entry in fs::read_dir(&model).unwrap() {
+    drop(Journal::open(&reference_dir, Limits::default(), |_, _| {}).unwrap());
+    let mut link_count = 0;
+    for entry in fs::read_dir(&reference_dir).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         if name != LOCK_FILE {
             let name = state.join(format!("{name}.tmp"));
             symlink(protected.path().join("precious"), name).unwrap();
-            planted += 1;
+            link_count += 1;
         }
     }
-    assert!(planted >= 2, "a manifest and a segment");
+    assert!(link_count >= 2, "a manifest and a segment");
     drop(Journal::open(&state, Limits::default(), |_, _| {}).unwrap());
     let names = |dir: &Path| {
         let entries = fs::read_dir(dir).unwrap();
@@ -95,6 +98,6 @@ fn unfinished_journal(case: &str) {
         names.sort();
         names
     };
-    assert_eq!(names(&state), names(&model), "a journal like any other");
+    assert_eq!(names(&state), names(&reference_dir), "a journal like any other");
     protected.assert_untouched(case);
 }

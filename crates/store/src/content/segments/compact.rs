@@ -1,4 +1,5 @@
-//! Reclaims the space of removed entries.
+//! Compacts segments, the append-only files that hold small objects, to reclaim the space of
+//! removed entries.
 //!
 //! A segment is emptied from its end: some live entries are copied and synced, and then the segment
 //! is truncated. With small steps, this needs very little free space.
@@ -18,16 +19,18 @@ use crate::publish::Durability;
 /// How urgently space is needed, which decides how much copying a compaction may cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompactionNeed {
-    /// After each removal: the compaction frees more than it copies, and at least half a segment.
+    /// Used after each removal. Compacts only if that frees more than it copies, and at least half
+    /// a segment.
     Routine,
-    /// Every few seconds: the compaction frees more than it copies.
+    /// Used every few seconds. Compacts if that frees at least as much as it copies.
     Periodic,
-    /// The disk is short of space, so every byte counts.
+    /// Used when the disk is short of space. Compacts if that frees anything.
     Urgent,
 }
 
 impl Segments {
-    /// Returns the segment whose compaction frees the most, if any is worth it.
+    /// Returns the segment whose compaction frees the most space, or `None` if no segment qualifies
+    /// under `need`.
     pub(in crate::content) fn choose_for_compaction(&self, need: CompactionNeed) -> Option<u64> {
         let dead_bytes = |segment: &Segment| segment.bytes.saturating_sub(segment.live_bytes);
         let is_worthwhile = |segment: &Segment| match need {
@@ -49,7 +52,8 @@ impl Segments {
             .map(|(number, _)| *number)
     }
 
-    /// Marks open segments that have been deleted, for example by the purge of a scratch disk.
+    /// Marks open segments as broken if their files were deleted, for example by a scratch disk
+    /// purge.
     pub(in crate::content) fn detect_deleted(&self) {
         let open_files = lock(&self.open_files).clone();
         for (number, file) in open_files {
@@ -106,7 +110,7 @@ impl Segments {
         drop(file);
         lock(&self.index).segments.remove(&number);
         lock(&self.open_files).retain(|(open, _)| *open != number);
-        // The file is empty, and the next start deletes it if this fails.
+        // Ignore errors, because the file is empty and is deleted after the next start.
         disk::remove(&segment_path(&self.root, number)).ok();
         Ok(())
     }
@@ -167,5 +171,6 @@ impl Segments {
 }
 
 const STEP_BYTES: u64 = 1 << 20;
-/// A step of this size plus one entry fits into the space that a store reserves for its journal.
+/// The step size on a full disk. One step plus one entry fits into the space that a store reserves
+/// for its journal.
 pub(super) const SMALL_STEP_BYTES: u64 = 64 << 10;

@@ -1,4 +1,6 @@
-//! Compares segments with a map in memory, under disk errors, crashes and power cuts.
+//! Tests for segments, the append-only files that hold small objects. The main test compares them
+//! with an in-memory map under random disk errors and power cuts. Prefixes such as `x10_` name the
+//! tested guarantee in `docs/reference/guarantees.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -20,19 +22,19 @@ fn x10_segments_equal_a_map_under_faults_and_power_cuts() {
         let mut random = blake3::Hasher::new()
             .update(&seed.to_le_bytes())
             .finalize_xof();
-        let mut draw = |below: u8| {
+        let mut random_below = |bound: u8| {
             let mut byte = [0];
             random.fill(&mut byte);
-            byte[0] % below
+            byte[0] % bound
         };
         let (mut store, mut stored, mut durable) =
             (open(dir.path()), BTreeMap::new(), BTreeSet::new());
         for step in 0..80 {
-            let files = Vec::from_iter((0..=draw(4)).map(|_| file(draw(24))));
+            let files = Vec::from_iter((0..=random_below(4)).map(|_| file(random_below(24))));
             let digests = BTreeSet::from_iter(files.iter().map(|(digest, _)| *digest));
-            let plan = [Plan::Once, Plan::From][usize::from(draw(2))](draw(16).into());
-            let errno = [Errno::IO, Errno::NOSPC][usize::from(draw(2))];
-            match draw(9) {
+            let plan = [Plan::Once, Plan::From][usize::from(random_below(2))](random_below(16).into());
+            let errno = [Errno::IO, Errno::NOSPC][usize::from(random_below(2))];
+            match random_below(9) {
                 0..3 if fault::with(plan, errno, || store.store_all(&files))
                     .0
                     .is_ok() =>
@@ -75,11 +77,11 @@ fn x10_segments_equal_a_map_under_faults_and_power_cuts() {
         }
         let store = open(dir.path());
         while store.compact(CompactionNeed::Urgent).unwrap() {}
-        let needed: u64 = store
+        let live_bytes: u64 = store
             .list()
             .map(|file| file.unwrap().size + HEADER_BYTES as u64)
             .sum();
-        assert_eq!(segment_bytes(dir.path()), needed, "seed {seed}");
+        assert_eq!(segment_bytes(dir.path()), live_bytes, "seed {seed}");
     }
 }
 
@@ -89,14 +91,14 @@ fn x5_damage_to_any_byte_costs_only_its_entry() {
     let files = [b"one", b"two", b"six"].map(|contents| (digest_of(contents), contents.to_vec()));
     open(dir.path()).store_all(&files).unwrap();
     let path = segment_path(dir.path(), 1);
-    let whole = fs::read(&path).unwrap();
+    let segment = fs::read(&path).unwrap();
     assert_eq!(
-        whole[..43],
+        segment[..43],
         [b"MSe1\x03\0\0\0", &files[0].0.0[..], b"one"].concat()
     );
 
-    for offset in 0..whole.len() {
-        let mut damaged = whole.clone();
+    for offset in 0..segment.len() {
+        let mut damaged = segment.clone();
         damaged[offset] ^= 1;
         fs::write(&path, damaged).unwrap();
         let store = open(dir.path());
@@ -186,7 +188,7 @@ fn file(number: u8) -> (Digest, Vec<u8>) {
     (digest_of(&contents), contents)
 }
 
-/// Drops all bytes that no successful sync has covered.
+/// Simulates a power cut by discarding all unsynced bytes.
 fn cut_power(store: &ContentStore) {
     for (number, segment) in &lock(&store.segments.as_ref().unwrap().index).segments {
         let file = File::options()

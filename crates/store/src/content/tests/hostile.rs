@@ -1,5 +1,6 @@
-//! Tests that malicious entries in place of a store's files and directories cannot affect a
-//! protected tree. `crates/testkit/hostile-cases.md` lists the cases.
+//! Tests that replace the store's files and directories with symbolic links, pipes and devices. The
+//! store must never change a directory outside of it, called the protected tree.
+//! `crates/testkit/hostile-cases.md` lists the cases.
 
 #![expect(
     clippy::single_range_in_vec_init,
@@ -14,7 +15,8 @@ use rustix::fs::{CWD, FileType, Mode};
 
 use super::*;
 
-/// A case: its name, and a function that plants something, uses the store and checks the result.
+/// A case's name, and a function that plants a malicious entry, uses the store and checks the
+/// result. The function also gets the protected tree's path.
 type Case = (&'static str, fn(&World, &Path));
 
 #[test]
@@ -29,13 +31,13 @@ fn a_store_changes_nothing_but_its_own_files() {
         adoptions(),
     ]
     .concat();
-    for (case, attempt) in &cases {
+    for (case, run_case) in &cases {
         if case.ends_with("device") && !require_root(case) {
             continue;
         }
         let world = World::new();
         let protected = ProtectedTree::create(&world.dir.path().join("protected"));
-        attempt(&world, protected.path());
+        run_case(&world, protected.path());
         protected.assert_untouched(case);
     }
     assert_listed("store", cases.iter().map(|(case, _)| *case));
@@ -390,16 +392,16 @@ fn assert_partial_is_replaced(world: &World, plant: impl Fn(&Path)) {
     assert!(world.store.verify(tree.digest).unwrap());
 }
 
-/// Copies contents from one store to another in parts.
+/// Copies an object from one store to another through a verified partial transfer.
 fn transfer(source: &World, target: &World, tree: HashTree) -> Result<(), ContentError> {
     let partial = Arc::new(target.store.open_partial(tree)?);
-    let all = [0..tree.groups()];
-    let mut reader = source.store.open_parts(tree.digest, &all)?;
-    partial.writer(&all).push(&reader.read(1 << 22)?)?;
+    let all_groups = [0..tree.groups()];
+    let mut reader = source.store.open_parts(tree.digest, &all_groups)?;
+    partial.writer(&all_groups).push(&reader.read(1 << 22)?)?;
     target.store.publish(&partial)
 }
 
-/// Plants an entry at the path of an object's hash pairs. Checks that the pairs are recomputed.
+/// Plants an entry at the path of an object's proof file. Checks that the proof is recomputed.
 fn proved(world: &World, plant: impl Fn(&Path)) {
     let tree = whole(world);
     let path = world.store.proof_path(tree.digest);
@@ -413,16 +415,17 @@ fn proved(world: &World, plant: impl Fn(&Path)) {
 fn not_adopted(world: &World, plant: impl Fn(&Path)) {
     let path = world.dir.path().join("output");
     plant(&path);
-    let refused = world.store.adopt(&path);
+    let result = world.store.adopt(&path);
     assert!(
-        matches!(refused, Err(ContentError::NotAFile { .. })),
-        "{refused:?}"
+        matches!(result, Err(ContentError::NotAFile { .. })),
+        "{result:?}"
     );
     assert!(path.symlink_metadata().is_ok(), "it stays where it was");
     assert_eq!(world.listed(), []);
 }
 
-/// Returns the path of an object, and creates its directory.
+/// Returns the digest and path that `CONTENTS` would have in the store, and creates the parent
+/// directory.
 fn absent(world: &World) -> (Digest, PathBuf) {
     let digest = of(CONTENTS);
     let path = world.store.path(digest);
@@ -430,7 +433,7 @@ fn absent(world: &World) -> (Digest, PathBuf) {
     (digest, path)
 }
 
-/// Stores a file that spans several groups.
+/// Stores a file that is large enough to be transferred in several parts.
 fn whole(world: &World) -> HashTree {
     let (digest, bytes) = world.put(&vec![7; 100_000]);
     HashTree { digest, bytes }
@@ -453,10 +456,10 @@ fn device(path: &Path) {
     rustix::fs::mknodat(CWD, path, FileType::CharacterDevice, Mode::RUSR, zero).unwrap();
 }
 
-/// Replaces an empty directory by a link.
-fn replace_by_link(dir: &Path, to: &Path) {
+/// Replaces an empty directory with a symbolic link.
+fn replace_by_link(dir: &Path, link_target: &Path) {
     fs::remove_dir(dir).unwrap();
-    symlink(to, dir).unwrap();
+    symlink(link_target, dir).unwrap();
 }
 
 const CONTENTS: &[u8] = b"contents";

@@ -1,4 +1,5 @@
-//! Tests of files that are transferred in parts.
+//! Tests for files that are transferred in parts. A part is a range of 16 KiB groups, sent with the
+//! hash pairs (proofs) that verify it.
 #![expect(
     clippy::single_range_in_vec_init,
     reason = "a list with one range of groups"
@@ -12,7 +13,7 @@ use muster_proto::wire::bulk::GROUP_BYTES;
 
 use super::*;
 
-/// Lengths around every boundary of a tree of groups.
+/// File lengths around the chunk and group boundaries.
 const LENGTHS: [usize; 9] = [
     0,
     1,
@@ -35,11 +36,11 @@ fn parts_of_any_length_arrive_in_any_order_and_make_the_whole() {
         let reserved_bytes = || target.store.reserved_bytes.load(Ordering::Relaxed);
         assert_eq!(reserved_bytes(), tree.bytes, "there is room for all of it");
         let groups = tree.groups();
-        let cuts = [groups, groups * 2 / 3, groups / 3, 0];
-        for run in cuts.windows(2).filter(|run| run[1] < run[0]) {
-            let ranges = [run[1]..run[0]];
-            let sent = source.sent(tree, &ranges);
-            take(&partial, &ranges, &sent).unwrap();
+        let boundaries = [groups, groups * 2 / 3, groups / 3, 0];
+        for bounds in boundaries.windows(2).filter(|bounds| bounds[1] < bounds[0]) {
+            let ranges = [bounds[1]..bounds[0]];
+            let encoded = source.sent(tree, &ranges);
+            take(&partial, &ranges, &encoded).unwrap();
         }
         assert_eq!(partial.missing(), []);
         assert_eq!(reserved_bytes(), 0, "others may have the room");
@@ -47,8 +48,8 @@ fn parts_of_any_length_arrive_in_any_order_and_make_the_whole() {
         assert_eq!(fs::read(target.store.path(tree.digest)).unwrap(), bytes);
         assert!(target.store.verify(tree.digest).unwrap());
         // The hash pairs were received too, so the contents can be served at once.
-        let all = [0..groups];
-        assert_eq!(target.sent(tree, &all), source.sent(tree, &all));
+        let all_groups = [0..groups];
+        assert_eq!(target.sent(tree, &all_groups), source.sent(tree, &all_groups));
         assert!(target.store.remove(tree.digest).unwrap());
         assert_eq!(target.files(), 0, "length {length}");
     }
@@ -69,14 +70,14 @@ fn separately_received_data_and_proofs_complete_the_file() {
                 .unwrap();
             let pairs = reader.pairs().unwrap().unwrap();
             let mut interleaver = ProofInterleaver::new(tree, &groups, pairs);
-            let (mut sent, _) = interleaver.add(&[]);
+            let (mut encoded, _) = interleaver.add(&[]);
             while !interleaver.is_done() {
-                let (stream, seen) = interleaver.add(&rest[..rest.len().min(10_001)]);
-                sent.extend(stream);
-                rest = &rest[seen..];
+                let (stream, consumed) = interleaver.add(&rest[..rest.len().min(10_001)]);
+                encoded.extend(stream);
+                rest = &rest[consumed..];
             }
-            assert_eq!(sent, source.sent(tree, std::slice::from_ref(&groups)));
-            take(&partial, &[groups], &sent).unwrap();
+            assert_eq!(encoded, source.sent(tree, std::slice::from_ref(&groups)));
+            take(&partial, &[groups], &encoded).unwrap();
         }
         assert_eq!(rest, []);
         target.store.publish(&partial).unwrap();
@@ -90,9 +91,9 @@ fn contents_whose_proofs_are_missing_are_refused() {
     let bytes = pattern(3 * GROUP_BYTES as usize);
     let tree = source.keep(&bytes);
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
-    let (sent, _) = ProofInterleaver::new(tree, &(0..3), Vec::new()).add(&bytes);
-    let refused = take(&partial, &[0..3], &sent).unwrap_err();
-    assert!(matches!(refused, ContentError::NotProved { .. }));
+    let (encoded, _) = ProofInterleaver::new(tree, &(0..3), Vec::new()).add(&bytes);
+    let error = take(&partial, &[0..3], &encoded).unwrap_err();
+    assert!(matches!(error, ContentError::NotProved { .. }));
 }
 
 #[test]
@@ -100,11 +101,11 @@ fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
     let (source, target) = (World::new(), World::new());
     let tree = source.keep(&pattern(40 * GROUP_BYTES as usize));
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
-    let mut sent = source.sent(tree, &[0..40]);
-    let middle = sent.len() / 2;
-    sent[middle] ^= 1;
-    let refused = take(&partial, &[0..40], &sent).unwrap_err();
-    assert!(matches!(refused, ContentError::NotProved { .. }));
+    let mut encoded = source.sent(tree, &[0..40]);
+    let middle = encoded.len() / 2;
+    encoded[middle] ^= 1;
+    let error = take(&partial, &[0..40], &encoded).unwrap_err();
+    assert!(matches!(error, ContentError::NotProved { .. }));
     let missing = partial.missing();
     assert!(
         missing[0].start >= 18 && missing[0].start <= 20,
@@ -113,10 +114,10 @@ fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
     assert!(target.store.publish(&partial).is_err());
     assert_eq!(target.store.contains(tree.digest), None);
 
-    for liar in [vec![], vec![0; 5_000], sent[..700].to_vec()] {
+    for invalid_stream in [vec![], vec![0; 5_000], encoded[..700].to_vec()] {
         let world = World::new();
         let partial = Arc::new(world.store.open_partial(tree).unwrap());
-        take(&partial, &[0..40], &liar).unwrap_err();
+        take(&partial, &[0..40], &invalid_stream).unwrap_err();
         assert_eq!(partial.missing(), [0..40]);
     }
 }
@@ -134,12 +135,12 @@ fn interrupted_transfer_resumes_with_the_missing_groups() {
     );
     for range in [10..20, 50..101] {
         let ranges = [range];
-        let sent = source.sent(tree, &ranges);
-        take(&partial, &ranges, &sent).unwrap();
+        let encoded = source.sent(tree, &ranges);
+        take(&partial, &ranges, &encoded).unwrap();
     }
-    // A group that was already written is damaged.
-    let place = 60 * GROUP_BYTES + 5;
-    partial.contents().write_all_at(b"spoiled", place).unwrap();
+    // Damage a group that was already written, so that it has to be sent again.
+    let offset = 60 * GROUP_BYTES + 5;
+    partial.contents().write_all_at(b"spoiled", offset).unwrap();
     drop(partial);
     assert_eq!(
         target.store.remove_leftovers().unwrap(),
@@ -150,12 +151,12 @@ fn interrupted_transfer_resumes_with_the_missing_groups() {
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     let missing = partial.missing();
     assert_eq!(missing, [0..10, 20..50, 60..61]);
-    let sent = source.sent(tree, &missing);
+    let encoded = source.sent(tree, &missing);
     assert!(
-        sent.len() < 42 * GROUP_BYTES as usize,
+        encoded.len() < 42 * GROUP_BYTES as usize,
         "nothing is sent again"
     );
-    take(&partial, &missing, &sent).unwrap();
+    take(&partial, &missing, &encoded).unwrap();
     target.store.publish(&partial).unwrap();
     assert_eq!(fs::read(target.store.path(tree.digest)).unwrap(), bytes);
 }
@@ -164,8 +165,8 @@ fn interrupted_transfer_resumes_with_the_missing_groups() {
 fn partial_contents_of_another_length_are_replaced_and_old_ones_removed() {
     let (source, target) = (World::new(), World::new());
     let tree = source.keep(&pattern(10 * GROUP_BYTES as usize));
-    let liar = HashTree { bytes: 5, ..tree };
-    drop(target.store.open_partial(liar).unwrap());
+    let wrong_length = HashTree { bytes: 5, ..tree };
+    drop(target.store.open_partial(wrong_length).unwrap());
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     assert_eq!(partial.missing(), [0..10]);
     drop(partial);
@@ -194,8 +195,8 @@ fn partial_contents_are_served_before_the_rest_arrives() {
     let mut served = Vec::new();
     for range in [0..30, 40..64, 30..40] {
         let ranges = [range];
-        let sent = source.sent(tree, &ranges);
-        take(&partial, &ranges, &sent).unwrap();
+        let encoded = source.sent(tree, &ranges);
+        take(&partial, &ranges, &encoded).unwrap();
         served.extend(reader.read(4 << 20).unwrap());
     }
     assert!(reader.is_done());
@@ -210,36 +211,36 @@ fn corrupt_contents_are_found_at_the_first_request_for_parts() {
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
     let mut file = OpenOptions::new().write(true).open(&path).unwrap();
     file.write_all(b"rot").unwrap();
-    let refused = world.store.open_parts(tree.digest, &[0..5]).unwrap_err();
-    assert!(matches!(refused, ContentError::WrongDigest { .. }));
+    let error = world.store.open_parts(tree.digest, &[0..5]).unwrap_err();
+    assert!(matches!(error, ContentError::WrongDigest { .. }));
     assert_eq!(world.store.corrupt_found(), 1);
     assert_eq!(world.store.contains(tree.digest), None);
-    let gone = world.store.open_parts(tree.digest, &[0..5]).unwrap_err();
-    assert!(matches!(gone, ContentError::Absent { .. }));
+    let second_error = world.store.open_parts(tree.digest, &[0..5]).unwrap_err();
+    assert!(matches!(second_error, ContentError::Absent { .. }));
 }
 
 /// Writes a stream in pieces of uneven size, as a network would deliver it.
 fn take(
     partial: &Arc<Partial>,
     ranges: &[std::ops::Range<u64>],
-    sent: &[u8],
+    encoded: &[u8],
 ) -> Result<(), ContentError> {
     let mut writer = partial.writer(ranges);
-    let (_, mut brought) = writer.push(&[])?;
-    let (mut left, mut length) = (sent, 1);
-    while !left.is_empty() {
-        let (now, later) = left.split_at(length.min(left.len()));
-        (_, brought) = writer.push(now)?;
-        (left, length) = (later, length * 3 % 70_001);
+    let (_, mut progress) = writer.push(&[])?;
+    let (mut remaining, mut length) = (encoded, 1);
+    while !remaining.is_empty() {
+        let (piece, rest) = remaining.split_at(length.min(remaining.len()));
+        (_, progress) = writer.push(piece)?;
+        (remaining, length) = (rest, length * 3 % 70_001);
     }
-    match brought {
+    match progress {
         WriteProgress::Complete => Ok(()),
         WriteProgress::Incomplete => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
     }
 }
 
 fn pattern(length: usize) -> Vec<u8> {
-    let byte = |at: usize| (at / 7 % 251) as u8 ^ (at >> 12) as u8;
+    let byte = |index: usize| (index / 7 % 251) as u8 ^ (index >> 12) as u8;
     (0..length).map(byte).collect()
 }
 
@@ -253,11 +254,11 @@ impl World {
 
     fn sent(&self, tree: HashTree, ranges: &[std::ops::Range<u64>]) -> Vec<u8> {
         let mut reader = self.store.open_parts(tree.digest, ranges).unwrap();
-        let mut sent = Vec::new();
+        let mut encoded = Vec::new();
         while !reader.is_done() {
-            sent.extend(reader.read(1).unwrap());
+            encoded.extend(reader.read(1).unwrap());
         }
-        sent
+        encoded
     }
 
     /// Counts the files in all subdirectories of the store.

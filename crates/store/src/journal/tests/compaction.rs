@@ -1,5 +1,5 @@
-//! Tests of compaction: after a failure at any system call, the journal holds either all old
-//! records or all new ones.
+//! Tests for journal compaction. After a failure at any system call (step), the journal must hold
+//! either all old records or all new ones.
 
 use super::super::format::segment_path;
 use super::*;
@@ -47,7 +47,7 @@ fn a_crash_at_any_step_leaves_the_old_records_or_the_new() {
     let dir = tempfile::tempdir().unwrap();
     let mut journal = filled(dir.path(), &OLD);
     let (_, steps) = fault::with(NEVER, Errno::IO, || journal.rewrite(owned(&NEW)).unwrap());
-    let mut seen = [0; 2];
+    let mut old_and_new_counts = [0; 2];
     for step in 0..=steps {
         let dir = tempfile::tempdir().unwrap();
         let mut journal = filled(dir.path(), &OLD);
@@ -60,12 +60,12 @@ fn a_crash_at_any_step_leaves_the_old_records_or_the_new() {
         );
         let records = replayed(dir.path());
         if records == numbered(&NEW, 5) {
-            seen[1] += 1;
+            old_and_new_counts[1] += 1;
         } else {
-            seen[0] += usize::from(records == numbered(&OLD, 1));
+            old_and_new_counts[0] += usize::from(records == numbered(&OLD, 1));
         }
         assert_eq!(
-            seen[0] + seen[1],
+            old_and_new_counts[0] + old_and_new_counts[1],
             step as usize + 1,
             "step {step}: {records:?}"
         );
@@ -75,7 +75,7 @@ fn a_crash_at_any_step_leaves_the_old_records_or_the_new() {
         drop(journal);
         assert_eq!(replayed(dir.path()).len(), records.len() + 1);
     }
-    assert!(seen[0] > 5 && seen[1] > 1, "{seen:?}");
+    assert!(old_and_new_counts[0] > 5 && old_and_new_counts[1] > 1, "{old_and_new_counts:?}");
 }
 
 #[test]
@@ -113,10 +113,10 @@ fn records_that_are_appended_during_a_compaction_keep_their_numbers() {
     append_all(&mut journal, &["five", "six"]);
     journal.commit().unwrap();
     journal.append(b"seven");
-    let mut read = Vec::new();
-    let each = |record: &[u8]| read.push(String::from_utf8_lossy(record).into_owned());
-    compaction.read(each).unwrap();
-    assert_eq!(read, OLD, "later records are none of its business");
+    let mut read_records = Vec::new();
+    let collect_record = |record: &[u8]| read_records.push(String::from_utf8_lossy(record).into_owned());
+    compaction.read(collect_record).unwrap();
+    assert_eq!(read_records, OLD, "later records are none of its business");
     let compacted = compaction.write(owned(&["all four"]).collect());
     journal.finish_compaction(compacted).unwrap();
     journal.append(b"eight");
@@ -132,14 +132,14 @@ fn records_that_are_appended_during_a_compaction_keep_their_numbers() {
 
 #[test]
 fn a_compaction_in_the_background_that_fails_at_any_step_loses_nothing() {
-    let meanwhile = ["meanwhile"];
+    let concurrent_records = ["meanwhile"];
     for plan in [Plan::Once, Plan::From] {
-        let mut outcomes = [0; 2];
+        let mut old_and_new_counts = [0; 2];
         for step in 0.. {
             let dir = tempfile::tempdir().unwrap();
             let mut journal = filled(dir.path(), &OLD);
             let compaction = journal.begin_compaction().unwrap();
-            append_all(&mut journal, &meanwhile);
+            append_all(&mut journal, &concurrent_records);
             journal.commit().unwrap();
             let (result, steps) = fault::with(plan(step), Errno::NOSPC, || {
                 let compacted = compaction.write(owned(&NEW).collect());
@@ -148,20 +148,20 @@ fn a_compaction_in_the_background_that_fails_at_any_step_loses_nothing() {
             if step >= steps {
                 break;
             }
-            let old = [numbered(&OLD, 1), numbered(&meanwhile, 5)].concat();
-            let new = [numbered(&NEW, 2), numbered(&meanwhile, 5)].concat();
+            let old = [numbered(&OLD, 1), numbered(&concurrent_records, 5)].concat();
+            let new = [numbered(&NEW, 2), numbered(&concurrent_records, 5)].concat();
             let records = replayed(copy_of(dir.path()).path());
             assert!(
                 records == new || (result.is_err() && records == old),
                 "step {step}: {records:?}"
             );
-            outcomes[usize::from(records == new)] += 1;
+            old_and_new_counts[usize::from(records == new)] += 1;
             journal.append(b"afterwards");
             journal.commit().unwrap();
             drop(journal);
             assert_eq!(replayed(dir.path()).last().unwrap(), "6 afterwards");
         }
-        assert!(outcomes[0] > 5 && outcomes[1] > 0, "{outcomes:?}");
+        assert!(old_and_new_counts[0] > 5 && old_and_new_counts[1] > 0, "{old_and_new_counts:?}");
     }
 }
 
@@ -171,13 +171,13 @@ fn open_removes_stale_segments_and_temporary_files() {
     let mut journal = filled(dir.path(), &OLD);
     journal.rewrite(owned(&NEW)).unwrap();
     drop(journal);
-    let live = image(dir.path());
+    let files_before = image(dir.path());
     for (generation, number) in [(1, 1), (1, 7), (3, 1), (2, 99)] {
         std::fs::write(segment_path(dir.path(), generation, number), "left over").unwrap();
     }
     std::fs::write(dir.path().join("manifest.tmp"), "half").unwrap();
     assert_eq!(replayed(dir.path()), numbered(&NEW, 5));
-    assert_eq!(live, image(dir.path()));
+    assert_eq!(files_before, image(dir.path()));
 }
 
 #[test]
@@ -187,16 +187,16 @@ fn a_compacted_journal_cut_short_is_refused_and_not_torn() {
     journal.rewrite(owned(&["x", "y"])).unwrap();
     drop(journal);
     let file = last_segment(dir.path());
-    let whole = std::fs::read(&file).unwrap();
+    let segment = std::fs::read(&file).unwrap();
     for bytes in FILE_HEADER_BYTES..FILE_HEADER_BYTES + 50 {
-        std::fs::write(&file, &whole[..bytes]).unwrap();
-        let refusal = verify(dir.path()).unwrap_err();
+        std::fs::write(&file, &segment[..bytes]).unwrap();
+        let error = verify(dir.path()).unwrap_err();
         assert!(
             matches!(
-                refusal,
+                error,
                 JournalError::Gap { .. } | JournalError::Corrupt { .. }
             ),
-            "{refusal}"
+            "{error}"
         );
     }
 }
@@ -207,7 +207,8 @@ const NEW: [&str; 3] = [
     "the new generation is made of",
     "more than a single segment, when full",
 ];
-/// System calls that remove the old generation. The compaction is complete before them.
+/// The number of final system calls that only remove old segments. Their failure does not fail the
+/// compaction.
 const REMOVALS: u32 = 1;
 
 fn owned(records: &[&str]) -> impl Iterator<Item = Vec<u8>> {

@@ -1,5 +1,5 @@
-//! Tests with changed bytes: damage that a crash can cause is truncated and reported; all other
-//! damage is refused and left on disk.
+//! Tests that corrupt a journal on disk. Damage that a crash can cause (a torn tail) is truncated
+//! and reported. Any other damage makes opening fail, and leaves the files unchanged.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -11,20 +11,20 @@ use super::*;
 fn a_last_frame_torn_at_any_byte_is_cut_and_told() {
     let source = tempfile::tempdir().unwrap();
     drop(filled(source.path(), &["first", "second", "the last one"]));
-    let whole = trimmed(&last_segment(source.path()));
+    let segment = trimmed(&last_segment(source.path()));
     let frame_bytes = FRAME_HEADER_BYTES + "the last one".len();
-    let at = whole.len() - frame_bytes;
-    for kept in 0..frame_bytes {
+    let at = segment.len() - frame_bytes;
+    for kept_bytes in 0..frame_bytes {
         for zeros in [0, 1, 5_000] {
             let dir = copy_of(source.path());
             let file = last_segment(dir.path());
-            fs::write(&file, [&whole[..at + kept], &vec![0; zeros]].concat()).unwrap();
-            let torn = (kept > 0).then(|| Torn {
+            fs::write(&file, [&segment[..at + kept_bytes], &vec![0; zeros]].concat()).unwrap();
+            let torn = (kept_bytes > 0).then(|| Torn {
                 file: file.clone(),
                 at: at as u64,
-                bytes: written(&whole, at, kept),
+                bytes: written(&segment, at, kept_bytes),
             });
-            assert_eq!(verify(dir.path()).unwrap().torn, torn, "{kept} bytes kept");
+            assert_eq!(verify(dir.path()).unwrap().torn, torn, "{kept_bytes} bytes kept");
             let (mut journal, recovery) = open(dir.path());
             assert_eq!(
                 recovery,
@@ -63,44 +63,44 @@ fn a_flipped_byte_anywhere_is_refused_or_is_the_torn_last_frame() {
     journal.commit().unwrap();
     drop(journal);
     assert!(verify(source.path()).unwrap().segments >= 2);
-    let all = replayed(source.path());
+    let all_records = replayed(source.path());
     let last = last_segment(source.path());
     let files = image(source.path());
     for (file, bytes) in &files {
-        let used = trimmed(file).len();
+        let used_bytes = trimmed(file).len();
         let last_frame_at = if *file == last {
-            used - FRAME_HEADER_BYTES - "six of it".len()
+            used_bytes - FRAME_HEADER_BYTES - "six of it".len()
         } else {
             usize::MAX
         };
-        for at in 0..(used + 8).min(bytes.len()) {
+        for at in 0..(used_bytes + 8).min(bytes.len()) {
             for flip in [0x01, 0x80, 0xff] {
                 let mut damaged = bytes.clone();
                 damaged[at] ^= flip;
                 fs::write(file, &damaged).unwrap();
-                let place = format!("{} byte {at} flip {flip:x}", file.display());
-                if at >= used && *file != last {
+                let context = format!("{} byte {at} flip {flip:x}", file.display());
+                if at >= used_bytes && *file != last {
                     assert_eq!(
                         verify(source.path()).unwrap().records,
                         6,
-                        "{place}: room that no record uses"
+                        "{context}: room that no record uses"
                     );
                 } else if at < last_frame_at {
-                    let refusal = refused(source.path());
+                    let error = refused(source.path());
                     assert!(
                         !matches!(
-                            refusal,
+                            error,
                             JournalError::Disk(_) | JournalError::Missing { .. }
                         ),
-                        "{place}"
+                        "{context}"
                     );
                 } else {
-                    let whole = if at < used { 5 } else { 6 };
+                    let intact_count = if at < used_bytes { 5 } else { 6 };
                     let copy = copy_of(source.path());
                     let (_, recovery) = open(copy.path());
-                    assert_eq!(recovery.records, whole, "{place}");
-                    assert!(recovery.torn.is_some(), "{place}");
-                    assert_eq!(replayed(copy.path()), all[..whole as usize]);
+                    assert_eq!(recovery.records, intact_count, "{context}");
+                    assert!(recovery.torn.is_some(), "{context}");
+                    assert_eq!(replayed(copy.path()), all_records[..intact_count as usize]);
                 }
             }
         }
@@ -111,40 +111,41 @@ fn a_flipped_byte_anywhere_is_refused_or_is_the_torn_last_frame() {
 #[test]
 fn zeroed_sector_is_a_torn_tail_only_in_the_last_batch() {
     let source = tempfile::tempdir().unwrap();
-    let long = Limits {
+    let large_segments = Limits {
         segment_bytes: 1 << 20,
     };
-    let (mut journal, _) = Journal::open(source.path(), long, |_, _| {}).unwrap();
-    let mut batches = Vec::new();
+    let (mut journal, _) = Journal::open(source.path(), large_segments, |_, _| {}).unwrap();
+    let mut batch_offsets = Vec::new();
     for _ in 0..2 {
         (0..100).for_each(|n: u32| _ = journal.append(format!("record number {n}").as_bytes()));
-        batches.push(FILE_HEADER_BYTES as u64 + journal.live_bytes());
+        batch_offsets.push(FILE_HEADER_BYTES as u64 + journal.live_bytes());
         journal.commit().unwrap();
     }
     drop(journal);
-    for sector in 0..batches[1] / 512 + 3 {
+    for sector in 0..batch_offsets[1] / 512 + 3 {
         let dir = copy_of(source.path());
         let file = fs::OpenOptions::new()
             .write(true)
             .open(last_segment(dir.path()))
             .unwrap();
-        // Earlier, durable bytes in the same sector are preserved.
+        // In the sector where the last batch starts, zero only that batch's bytes, because a crash
+        // preserves data that was already durable.
         let (from, end) = (sector * 512, sector * 512 + 512);
-        let from = if from < batches[1] {
-            from.max(if end > batches[1] { batches[1] } else { 0 })
+        let from = if from < batch_offsets[1] {
+            from.max(if end > batch_offsets[1] { batch_offsets[1] } else { 0 })
         } else {
             from
         };
         file.write_all_at(&vec![0; (end - from) as usize], from)
             .unwrap();
-        if end <= batches[1] {
-            let refusal = refused(dir.path());
+        if end <= batch_offsets[1] {
+            let error = refused(dir.path());
             assert!(
                 matches!(
-                    refusal,
+                    error,
                     JournalError::Corrupt { .. } | JournalError::Foreign { .. }
                 ),
-                "{refusal}"
+                "{error}"
             );
         } else {
             let (_, recovery) = open(dir.path());
@@ -258,17 +259,17 @@ fn a_segment_cut_short_before_the_last_one_is_a_gap_or_damage() {
         source.path(),
         &["a record of some length, so that segments are full soon"; 6],
     ));
-    let whole = trimmed(&segment_path(source.path(), 1, 1));
-    for bytes in FILE_HEADER_BYTES..whole.len() {
+    let segment = trimmed(&segment_path(source.path(), 1, 1));
+    for bytes in FILE_HEADER_BYTES..segment.len() {
         let dir = copy_of(source.path());
-        fs::write(segment_path(dir.path(), 1, 1), &whole[..bytes]).unwrap();
-        let refusal = refused(dir.path());
+        fs::write(segment_path(dir.path(), 1, 1), &segment[..bytes]).unwrap();
+        let error = refused(dir.path());
         assert!(
             matches!(
-                refusal,
+                error,
                 JournalError::Gap { .. } | JournalError::Corrupt { .. }
             ),
-            "{refusal}"
+            "{error}"
         );
     }
 }
@@ -278,15 +279,15 @@ fn a_later_version_is_refused_as_such() {
     let dir = tempfile::tempdir().unwrap();
     drop(filled(dir.path(), &["a"]));
     for file in [manifest_path(dir.path()), last_segment(dir.path())] {
-        let good = fs::read(&file).unwrap();
-        let mut later = good.clone();
-        later[8] = 3;
-        fs::write(&file, later).unwrap();
+        let original = fs::read(&file).unwrap();
+        let mut newer_version = original.clone();
+        newer_version[8] = 3;
+        fs::write(&file, newer_version).unwrap();
         assert!(matches!(
             refused(dir.path()),
             JournalError::Newer { version: 3, .. }
         ));
-        fs::write(&file, good).unwrap();
+        fs::write(&file, original).unwrap();
     }
     assert_eq!(replayed(dir.path()), ["1 a"]);
 }
@@ -299,10 +300,10 @@ fn an_impossible_length_is_refused_without_allocating() {
     let mut bytes = fs::read(&file).unwrap();
     bytes[FILE_HEADER_BYTES..FILE_HEADER_BYTES + 4].fill(0xff);
     fs::write(&file, bytes).unwrap();
-    let refusal = refused(dir.path());
+    let error = refused(dir.path());
     assert!(
-        matches!(refusal, JournalError::Corrupt { at, lsn: Lsn(1), .. } if at == FILE_HEADER_BYTES as u64),
-        "{refusal}"
+        matches!(error, JournalError::Corrupt { at, lsn: Lsn(1), .. } if at == FILE_HEADER_BYTES as u64),
+        "{error}"
     );
 }
 
@@ -315,8 +316,8 @@ fn headers_do_not_decode_from_too_few_bytes() {
         lsn: Lsn(1),
     };
     let bytes = header.encode(FileKind::Segment);
-    for kept in 0..FILE_HEADER_BYTES {
-        assert!(FileHeader::decode(FileKind::Segment, Path::new("s"), &bytes[..kept]).is_err());
+    for kept_bytes in 0..FILE_HEADER_BYTES {
+        assert!(FileHeader::decode(FileKind::Segment, Path::new("s"), &bytes[..kept_bytes]).is_err());
     }
     assert_eq!(
         Frame::decode(&[0; FRAME_HEADER_BYTES]).bytes(),
@@ -324,28 +325,29 @@ fn headers_do_not_decode_from_too_few_bytes() {
     );
 }
 
-/// Returns the error of opening, and checks that `verify` returns the same and that no byte changes.
+/// Returns the error from opening a damaged journal. Checks that `verify` returns the same error,
+/// and that no file changes.
 fn refused(dir: &Path) -> JournalError {
     let before = image(dir);
-    let refusal = Journal::open(dir, SMALL, |_, _| {}).expect_err("damage was accepted");
+    let error = Journal::open(dir, SMALL, |_, _| {}).expect_err("damage was accepted");
     assert!(
         before == image(dir),
-        "a refusal changed the disk: {refusal}"
+        "a refusal changed the disk: {error}"
     );
-    assert_eq!(verify(dir).unwrap_err().to_string(), refusal.to_string());
+    assert_eq!(verify(dir).unwrap_err().to_string(), error.to_string());
     assert_eq!(
         read(dir)
             .map(Iterator::last)
             .map_or(1, |end| end.map_or(0, |last| last.is_err().into())),
         1
     );
-    refusal
+    error
 }
 
 /// Returns the length of `whole[at..at + kept]` without trailing zeros, which do not count as
 /// written.
-fn written(whole: &[u8], at: usize, kept: usize) -> u64 {
-    whole[at..at + kept]
+fn written(segment: &[u8], at: usize, kept_bytes: usize) -> u64 {
+    segment[at..at + kept_bytes]
         .iter()
         .rposition(|byte| *byte != 0)
         .map_or(0, |i| i as u64 + 1)

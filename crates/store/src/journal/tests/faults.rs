@@ -1,5 +1,5 @@
-//! Tests with failing system calls: a single one, or all from some call on, which is how a crash
-//! looks to the disk.
+//! Journal tests with injected system call failures. Each call is a step. `Plan::Once` fails a
+//! single step, and `Plan::From` simulates a crash by failing all later steps too.
 
 use super::*;
 
@@ -52,7 +52,7 @@ fn a_half_written_tail_is_passed_over_when_the_next_segment_holds_its_records() 
     journal.append(b"acknowledged");
     journal.commit().unwrap();
     append_all(&mut journal, &["half", "written", "then whole"]);
-    // Step 0 is the write, of which half is written. Step 1 is the sync, after which all of it may be on disk.
+    // Fail the commit twice. The first failure leaves half of the batch in the old segment.
     for step in 0..2 {
         fault::with(Plan::Once(step), Errno::IO, || journal.commit())
             .0
@@ -110,7 +110,7 @@ fn a_crash_at_any_step_loses_nothing_that_was_acknowledged() {
                 Ok(())
             },
         );
-        // A crash during the recovery from a crash loses nothing either.
+        // Crash again during recovery, which must not lose anything either.
         fault::with(Plan::From(step % 4), Errno::IO, || {
             _ = Journal::open(&path, SMALL, |_, _| {})
         });
