@@ -18,7 +18,8 @@ use crate::stream::{self, ReadStatus, TransferError};
 
 /// A stream that a transfer reads.
 pub trait Source: Send {
-    /// Appends up to `most` bytes to `contents`. The call has no timeout and is cancel safe.
+    /// Appends up to `most` received bytes to `contents`. The call has no timeout and is cancel
+    /// safe.
     fn read_arrived(
         &mut self,
         most: u64,
@@ -40,7 +41,7 @@ pub trait Sink: Send {
 #[derive(Debug)]
 pub struct Direction<S> {
     pub quic: S,
-    /// The TCP stream that carries the bytes instead.
+    /// If set, this TCP stream carries the data instead of `quic`.
     pub tcp: Option<TcpTransfer>,
 }
 
@@ -52,7 +53,7 @@ pub struct Streams {
 }
 
 impl Streams {
-    /// Uses only a QUIC stream.
+    /// Wraps a QUIC stream, without TCP.
     pub fn quic(sending: SendStream, receiving: RecvStream) -> Streams {
         Streams {
             sending: Direction {
@@ -93,12 +94,12 @@ impl Streams {
             .connect_tcp(&mut sending.quic, &mut receiving.quic)
             .await?;
         stream::write(sending, &request.encode()).await.ok()?;
-        let contents = if is_upload(request) {
+        let data_stream = if is_upload(request) {
             &mut sending.tcp
         } else {
             &mut receiving.tcp
         };
-        *contents = Some(tcp);
+        *data_stream = Some(tcp);
         Some(streams)
     }
 
@@ -109,22 +110,22 @@ impl Streams {
             .connect_tcp(&mut sending.quic, &mut receiving.quic)
             .await?;
         let request = stream::read_request(&mut receiving.quic).await.ok()?;
-        let contents = if is_upload(&request) {
+        let data_stream = if is_upload(&request) {
             &mut receiving.tcp
         } else {
             &mut sending.tcp
         };
-        *contents = Some(tcp);
+        *data_stream = Some(tcp);
         Some(request)
     }
 
     /// Aborts the transfer in both directions.
-    pub fn refuse(&mut self, why: stream::RefusalReason) {
-        stream::refuse(&mut self.sending.quic, &mut self.receiving.quic, why);
+    pub fn refuse(&mut self, reason: stream::RefusalReason) {
+        stream::refuse(&mut self.sending.quic, &mut self.receiving.quic, reason);
     }
 
-    /// Makes the next attempt use QUIC if a TCP stream was cut or has stalled. Returns true in that
-    /// case.
+    /// If `error` means that the TCP stream broke or stalled, makes the next attempt use QUIC and
+    /// returns true.
     pub fn fall_back_after(&self, error: TransferError) -> bool {
         let is_broken = matches!(
             error,
@@ -143,7 +144,7 @@ impl Direction<SendStream> {
     /// Ends this direction. The kernel still sends what a TCP stream has buffered.
     pub fn finish(&mut self) {
         self.tcp = None;
-        // If the peer has aborted the transfer, the other direction has the reason.
+        // Ignore errors. If the peer has aborted the transfer, the receiving direction reports why.
         self.quic.finish().ok();
     }
 }
@@ -151,10 +152,10 @@ impl Direction<SendStream> {
 impl Source for RecvStream {
     async fn read_arrived(
         &mut self,
-        most: u64,
+        bytes_max: u64,
         contents: &mut Vec<u8>,
     ) -> Result<ReadStatus, TransferError> {
-        match self.take(most).read_buf(contents).await {
+        match self.take(bytes_max).read_buf(contents).await {
             Ok(0) => Ok(ReadStatus::Finished),
             Ok(_) => Ok(ReadStatus::Data),
             Err(error) => Err(match error.downcast() {
@@ -168,13 +169,13 @@ impl Source for RecvStream {
 impl Source for Direction<RecvStream> {
     async fn read_arrived(
         &mut self,
-        most: u64,
+        bytes_max: u64,
         contents: &mut Vec<u8>,
     ) -> Result<ReadStatus, TransferError> {
         let Some(tcp) = &mut self.tcp else {
-            return self.quic.read_arrived(most, contents).await;
+            return self.quic.read_arrived(bytes_max, contents).await;
         };
-        if let Ok(1..) = tcp.read(most, contents).await {
+        if let Ok(1..) = tcp.read(bytes_max, contents).await {
             return Ok(ReadStatus::Data);
         }
         match timeout(REASON_TIMEOUT, self.quic.read_arrived(1, &mut Vec::new())).await {
@@ -200,7 +201,8 @@ impl Sink for Direction<SendStream> {
         let Some(tcp) = &mut self.tcp else {
             return self.quic.write_some(bytes).await;
         };
-        // If TCP has stalled, the receiver can only say so over QUIC.
+        // Also watch the QUIC stream, because a receiver can report a stalled TCP stream only
+        // there.
         let written = tokio::select! {
             biased;
             written = tcp.write(bytes) => written.ok(),
@@ -217,5 +219,5 @@ impl Sink for Direction<SendStream> {
     }
 }
 
-/// The time to wait for the reason on the QUIC stream, after a TCP stream has ended.
+/// How long to wait for an abort reason on the QUIC stream after the TCP stream has ended.
 const REASON_TIMEOUT: Duration = Duration::from_millis(500);

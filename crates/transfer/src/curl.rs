@@ -1,7 +1,7 @@
 //! Downloads URLs with `curl`.
 //!
-//! All users of a host can see the arguments of processes, and a URL may contain a key. So `curl`
-//! reads the URL from standard input.
+//! The URL is passed on standard input, because it may contain a secret and every user on a host
+//! can see a process's arguments.
 
 use std::io::{self, Read, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -25,9 +25,9 @@ impl Curl {
         Curl::start(&["--config", "-"], &config(url, ""))
     }
 
-    /// Downloads a URL supplied by another user, starting at offset `from` of a file of at most
-    /// `bytes` bytes. `curl` gets none of the local user's secrets, and follows redirects only to
-    /// HTTP and HTTPS.
+    /// Downloads a URL supplied by another user, starting at byte `from`. The file may be at most
+    /// `bytes` long. `curl` ignores the local user's configuration, which may hold secrets, and
+    /// follows redirects only to HTTP and HTTPS.
     ///
     /// # Errors
     /// See [`for_user`](Self::for_user).
@@ -79,20 +79,20 @@ impl Curl {
 
 impl Drop for Curl {
     fn drop(&mut self) {
-        // Both fail only for a process that has been waited for.
+        // Ignore errors, which occur only if the process has already been reaped.
         let _killed = self.0.kill();
         let _status = self.0.wait();
     }
 }
 
-/// Returns whether an error of [`Curl::finish`] is worth a retry: the server is busy, or the
-/// transfer was interrupted.
+/// Returns whether an error from [`Curl::finish`] is worth a retry, because the transfer was
+/// interrupted (curl exit codes 18, 52 and 56) or the HTTP status indicates a temporary problem.
 pub fn is_transient(error: &io::Error) -> bool {
     let message = error.to_string();
-    let is_cut = ["(18)", "(52)", "(56)"]
+    let was_interrupted = ["(18)", "(52)", "(56)"]
         .iter()
         .any(|code| message.starts_with(&format!("curl: {code}")));
-    is_cut
+    was_interrupted
         || ["408", "429", "500", "502", "503", "504"]
             .iter()
             .any(|status| message.contains(&format!("returned error: {status}")))
@@ -111,7 +111,7 @@ fn config(url: &str, options: &str) -> String {
     format!("{OPTIONS}\n{options}\nurl = \"{quoted}\"\n")
 }
 
-/// Options for every URL. The times are seconds without any progress.
+/// Options for every download. They abort it after 30 seconds without progress.
 const OPTIONS: &str = "silent\nshow-error\nfail\nlocation\ngloboff\nconnect-timeout = 30\nspeed-limit = 1\nspeed-time = 30";
 /// The maximum length of the error message read from `curl`, which is one line.
 const MESSAGE_BYTES_MAX: u64 = 4 << 10;
@@ -122,8 +122,8 @@ mod tests {
 
     #[test]
     fn a_url_cannot_contain_curl_options() {
-        let hostile = "http://a/\"\noutput = \"/etc/passwd\\";
-        let config = config(hostile, "max-filesize = 5");
+        let malicious_url = "http://a/\"\noutput = \"/etc/passwd\\";
+        let config = config(malicious_url, "max-filesize = 5");
         let (options, url) = config.split_once("\nurl = ").expect("a URL");
         assert!(options.ends_with("\nmax-filesize = 5"));
         assert_eq!(url, "\"http://a/\\\"\\noutput = \\\"/etc/passwd\\\\\"\n");
@@ -137,15 +137,15 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("{a}[1-2]");
         std::fs::write(&path, "contents").expect("room");
-        let bring = |url: &str| {
+        let download = |url: &str| {
             let (curl, mut output) = Curl::for_user(url)?;
             let mut contents = String::new();
             output.read_to_string(&mut contents)?;
             curl.finish().map(|()| contents)
         };
-        let there = format!("file://{}", path.display());
-        assert_eq!(bring(&there).expect("it is there"), "contents");
-        let why = bring(&format!("{there}c")).expect_err("it is not there");
-        assert!(why.to_string().contains("curl: (37)"), "{why}");
+        let existing_url = format!("file://{}", path.display());
+        assert_eq!(download(&existing_url).expect("it is there"), "contents");
+        let error = download(&format!("{existing_url}c")).expect_err("it is not there");
+        assert!(error.to_string().contains("curl: (37)"), "{error}");
     }
 }

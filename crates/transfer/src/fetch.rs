@@ -1,4 +1,8 @@
-//! Fetches files from a peer into this process's content store.
+//! Fetches files from a peer into this process's content store, over the peer's bulk (file
+//! transfer) connection.
+//!
+//! Small files are requested together and written in groups called packs. A peer may also push
+//! small files before they are requested; see `push`. Large files are handled by `parts`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +29,8 @@ use crate::open_files::IncomingFile;
 /// per file, in order.
 ///
 /// Files that are already in the store, or in the peer's store on the same host, are not requested.
-/// Files that arrived before an interruption are kept. Files that `report` has accepted are removed
-/// from the batch.
+/// Files that arrived before an interruption are kept. Files that were already reported through
+/// `report` are removed from `batch` and get no result.
 pub async fn fetch(
     connections: &ConnectionPool,
     store: &StoreHandle,
@@ -34,18 +38,19 @@ pub async fn fetch(
     batch: &mut FetchBatch,
     report: ReportStored<'_>,
 ) -> Vec<FetchResult> {
-    let ends = fetch_all(connections, store, peer, &batch.wanted, report).await;
+    let results = fetch_all(connections, store, peer, &batch.wanted, report).await;
     batch.window_bytes = connections.window_bytes(peer);
-    let mut is_left = ends.iter().map(Option::is_some);
-    batch.wanted.retain(|_| is_left.next().unwrap_or(true));
-    ends.into_iter().flatten().collect()
+    let mut is_unreported = results.iter().map(Option::is_some);
+    batch.wanted.retain(|_| is_unreported.next().unwrap_or(true));
+    results.into_iter().flatten().collect()
 }
 
-/// A callback for files that are stored while the rest of their batch is still arriving. Returns
-/// whether it accepts them.
+/// A callback that reports stored files while the rest of their batch is still arriving. It returns
+/// false if it cannot take the report now.
 pub type ReportStored<'a> = &'a mut (dyn FnMut(Vec<Digest>) -> bool + Send);
 
-/// A local source of files that is tried before a peer, namely the data that a site offers.
+/// A source of files that is tried before the peer, such as datasets that are already present at a
+/// site.
 pub trait LocalSource: std::fmt::Debug + Send + Sync {
     /// Verifies a file and copies it into the store. Returns whether this succeeded.
     fn import(self: Arc<Self>, file: FileRef) -> BoxFuture<'static, bool>;
@@ -58,7 +63,7 @@ async fn import_own(store: &StoreHandle, file: FileRef) -> bool {
     }
 }
 
-/// Returns the result of each file, or `None` if `report` has already accepted the file.
+/// Returns one result per file, with `None` for files that were already reported through `report`.
 async fn fetch_all(
     connections: &ConnectionPool,
     store: &StoreHandle,
@@ -66,34 +71,34 @@ async fn fetch_all(
     wanted: &[FileRef],
     report: ReportStored<'_>,
 ) -> Vec<Option<FetchResult>> {
-    let mut ends = vec![Some(FetchResult::Failed); wanted.len()];
-    let shapes = wanted.iter().map(|FileRef { digest, bytes }| HashTree {
+    let mut results = vec![Some(FetchResult::Failed); wanted.len()];
+    let trees = wanted.iter().map(|FileRef { digest, bytes }| HashTree {
         digest: *digest,
         bytes: *bytes,
     });
-    let Ok(held) = store.find_local(peer, shapes.collect()).await else {
-        return ends;
+    let Ok(is_local) = store.find_local(peer, trees.collect()).await else {
+        return results;
     };
     let mut missing = Vec::new();
-    for (at, held) in held.into_iter().enumerate() {
-        if held || import_own(store, wanted[at]).await {
-            ends[at] = Some(FetchResult::Stored);
+    for (index, is_local) in is_local.into_iter().enumerate() {
+        if is_local || import_own(store, wanted[index]).await {
+            results[index] = Some(FetchResult::Stored);
         } else {
-            missing.push(at);
+            missing.push(index);
         }
     }
     if missing.is_empty() {
-        return ends;
+        return results;
     }
-    if let [at] = missing[..]
-        && wanted[at].bytes > SMALL_BYTES
+    if let [index] = missing[..]
+        && wanted[index].bytes > SMALL_BYTES
     {
-        ends[at] = Some(parts::fetch(connections, store, peer, wanted[at]).await);
+        results[index] = Some(parts::fetch(connections, store, peer, wanted[index]).await);
     } else if let Some(link) = connections.wait_for(peer, CONNECTION_TIMEOUT).await {
         let mut fetch = SmallFileFetch {
             store,
             wanted,
-            ends: &mut ends,
+            ends: &mut results,
             report,
             pack_bytes_max: if link.is_distant() {
                 DISTANT_PACK_BYTES
@@ -109,7 +114,7 @@ async fn fetch_all(
             tracing::warn!(%peer, why = %error, "a transfer was interrupted");
         }
     }
-    ends
+    results
 }
 
 /// Opens a stream with `request`, and sends nothing else on it.
@@ -131,15 +136,15 @@ pub async fn receive(
     bytes: u64,
     file: &mut IncomingFile,
 ) -> Result<(), ReceiveError> {
-    let (mut left, mut chunk) = (bytes, Vec::new());
-    while left > 0 || !chunk.is_empty() {
-        let (next_bytes, unlimited) = (left.min(CHUNK_BYTES as u64), RateLimiter::default());
+    let (mut bytes_left, mut chunk) = (bytes, Vec::new());
+    while bytes_left > 0 || !chunk.is_empty() {
+        let (next_bytes, unlimited) = (bytes_left.min(CHUNK_BYTES as u64), RateLimiter::default());
         let (written, next) = tokio::join!(
             file.write(chunk),
             stream::read_small(stream, next_bytes, &unlimited)
         );
         written.map_err(|_| ReceiveError::Disk)?;
-        (left, chunk) = (left - next_bytes, next?);
+        (bytes_left, chunk) = (bytes_left - next_bytes, next?);
     }
     Ok(())
 }
@@ -155,13 +160,13 @@ pub enum ReceiveError {
     Disk,
 }
 
-/// A request for small files.
+/// The state of fetching one batch of small files.
 struct SmallFileFetch<'a> {
     store: &'a StoreHandle,
     wanted: &'a [FileRef],
     ends: &'a mut [Option<FetchResult>],
     report: ReportStored<'a>,
-    /// The bytes that are gathered before they are stored and reported.
+    /// How many bytes to accumulate before storing and reporting them.
     pack_bytes_max: u64,
     pack: Pack,
 }
@@ -183,8 +188,8 @@ impl SmallFileFetch<'_> {
         pushes: Option<Arc<Pushes>>,
     ) -> Result<(), ReceiveError> {
         loop {
-            // Files from a distant peer need no budget, because they are stored in small portions
-            // and limited by the link's window.
+            // Reserve memory only for nearby peers. On a high-latency link, packs are small and the
+            // link's window already limits memory use.
             let bytes = if link.is_distant() {
                 0
             } else {
@@ -196,16 +201,16 @@ impl SmallFileFetch<'_> {
                 .pack_bytes
                 .acquire_many(bytes as u32)
                 .await;
-            let fetched = match &pushes {
+            let result = match &pushes {
                 Some(pushes) => self.run_with_pushes(link, &missing, pushes).await,
                 None => self.run(link, &missing).await.map(drop),
             };
             self.store_pack().await;
             drop(permit);
-            if fetched != Err(TransferError::BUSY.into()) {
-                return fetched;
+            if result != Err(TransferError::BUSY.into()) {
+                return result;
             }
-            missing.retain(|at| self.ends[*at] == Some(FetchResult::Failed));
+            missing.retain(|index| self.ends[*index] == Some(FetchResult::Failed));
             sleep(BUSY_PAUSE).await;
         }
     }
@@ -213,12 +218,12 @@ impl SmallFileFetch<'_> {
     fn bytes_of(&self, indices: &[usize]) -> u64 {
         indices
             .iter()
-            .map(|at| self.wanted[*at].bytes.min(SMALL_BYTES))
+            .map(|index| self.wanted[*index].bytes.min(SMALL_BYTES))
             .sum()
     }
 
-    /// Accepts the files that the peer pushes. Also requests all files, because it is unknown which
-    /// files the peer will push.
+    /// Waits for the peer to push the files, and requests them at the same time, because the peer
+    /// may not push all of them.
     async fn run_with_pushes(
         &mut self,
         link: &Link,
@@ -230,29 +235,31 @@ impl SmallFileFetch<'_> {
         pushes.note_transfers(&digests);
         let pushed = tokio::select! {
             biased;
-            () = pushes.wait_for_files(&digests) => missing.iter().map(|at| (*at, 0)).collect(),
+            () = pushes.wait_for_files(&digests) => missing.iter().map(|index| (*index, 0)).collect(),
             pushed = self.run(link, missing) => pushed?,
         };
-        let (mut dropped, mut is_pushing) = (Vec::new(), true);
-        for (at, number) in pushed {
-            // If the pushes have stalled, a second request shows why.
+        let (mut not_received, mut is_pushing) = (Vec::new(), true);
+        for (index, number) in pushed {
+            // After one push has stalled, stop waiting for the others. The files are requested
+            // again below, which reports the error.
             is_pushing = is_pushing && pushes.wait_for_push(number).await.is_ok();
-            match pushes.take(self.wanted[at].digest) {
-                Some(contents) => self.add_to_pack(at, contents).await,
-                None => dropped.push(at),
+            match pushes.take(self.wanted[index].digest) {
+                Some(contents) => self.add_to_pack(index, contents).await,
+                None => not_received.push(index),
             }
         }
-        if !dropped.is_empty() {
-            self.run(link, &dropped).await?;
+        if !not_received.is_empty() {
+            self.run(link, &not_received).await?;
         }
         Ok(())
     }
 
     fn digests(&self, indices: &[usize]) -> Vec<Digest> {
-        indices.iter().map(|at| self.wanted[*at].digest).collect()
+        indices.iter().map(|index| self.wanted[*index].digest).collect()
     }
 
-    /// Requests files. Returns the files that the peer has pushed instead, with their push numbers.
+    /// Requests the files at the indexes in `missing`. Returns the index and push sequence number
+    /// of each file that the peer has pushed instead.
     async fn run(
         &mut self,
         link: &Link,
@@ -263,28 +270,28 @@ impl SmallFileFetch<'_> {
         let request = BulkRequest::Get(self.digests(missing));
         let (mut sending, mut receiving) = send_request(link, &request).await?;
         let mut pushed = Vec::new();
-        for at in missing {
+        for index in missing {
             let bytes = stream::read_length(&mut receiving).await?;
             if bytes == ABSENT {
-                self.set_result(*at, FetchResult::Absent);
+                self.set_result(*index, FetchResult::Absent);
             } else if bytes == PUSHED {
-                pushed.push((*at, stream::read_length(&mut receiving).await?));
-            } else if bytes > self.wanted[*at].bytes || bytes > SMALL_BYTES {
+                pushed.push((*index, stream::read_length(&mut receiving).await?));
+            } else if bytes > self.wanted[*index].bytes || bytes > SMALL_BYTES {
                 stream::refuse(&mut sending, &mut receiving, RefusalReason::Protocol);
                 return Err(TransferError::Protocol.into());
             } else {
                 let contents =
                     stream::read_small(&mut receiving, bytes, link.rate_limiter()).await?;
-                self.add_to_pack(*at, contents).await;
+                self.add_to_pack(*index, contents).await;
             }
         }
         Ok(pushed)
     }
 
-    async fn add_to_pack(&mut self, at: usize, contents: Vec<u8>) {
-        self.pack.indices.push(at);
+    async fn add_to_pack(&mut self, index: usize, contents: Vec<u8>) {
+        self.pack.indices.push(index);
         self.pack.bytes += contents.len() as u64;
-        self.pack.files.push((self.wanted[at].digest, contents));
+        self.pack.files.push((self.wanted[index].digest, contents));
         if self.pack.bytes > self.pack_bytes_max {
             self.store_pack().await;
             self.report_stored();
@@ -292,11 +299,11 @@ impl SmallFileFetch<'_> {
     }
 
     fn report_stored(&mut self) {
-        let is_stored = |at: &usize| self.ends[*at] == Some(FetchResult::Stored);
-        let stored: Vec<usize> = (0..self.ends.len()).filter(is_stored).collect();
-        let digests = self.digests(&stored);
+        let is_stored = |index: &usize| self.ends[*index] == Some(FetchResult::Stored);
+        let stored_indices: Vec<usize> = (0..self.ends.len()).filter(is_stored).collect();
+        let digests = self.digests(&stored_indices);
         if (self.report)(digests) {
-            stored.into_iter().for_each(|at| self.ends[at] = None);
+            stored_indices.into_iter().for_each(|index| self.ends[index] = None);
         }
     }
 
@@ -306,43 +313,43 @@ impl SmallFileFetch<'_> {
         if pack.files.is_empty() {
             return;
         }
-        for (at, stored) in pack
+        for (index, stored_result) in pack
             .indices
             .into_iter()
             .zip(self.store.store_small(pack.files).await)
         {
-            self.record_result(at, stored);
+            self.record_result(index, stored_result);
         }
     }
 
     /// Sets a file's result unless it was already reported. A file may arrive both as a response
     /// and as a push.
-    fn set_result(&mut self, at: usize, result: FetchResult) {
-        if let Some(end) = &mut self.ends[at] {
-            *end = result;
+    fn set_result(&mut self, index: usize, result: FetchResult) {
+        if let Some(entry) = &mut self.ends[index] {
+            *entry = result;
         }
     }
 
-    fn record_result(&mut self, at: usize, stored: StoreResult) {
-        let digest = self.wanted[at].digest;
-        match stored {
-            StoreResult::Stored => self.set_result(at, FetchResult::Stored),
+    fn record_result(&mut self, index: usize, stored_result: StoreResult) {
+        let digest = self.wanted[index].digest;
+        match stored_result {
+            StoreResult::Stored => self.set_result(index, FetchResult::Stored),
             StoreResult::WrongContents => {
                 tracing::warn!(%digest, "a received file does not match its digest")
             }
             StoreResult::DiskFailed => {
                 tracing::warn!(%digest, "cannot store a received file");
-                self.set_result(at, FetchResult::DiskFull);
+                self.set_result(index, FetchResult::DiskFull);
             }
         }
     }
 }
 
-/// Files from a distant peer are stored and reported after this many bytes, so that their tasks can
-/// proceed. This takes 20 ms at 100 Mbit/s.
+/// The pack size on high-latency links. It is small (20 ms at 100 Mbit/s), so that tasks can start
+/// as soon as their files arrive.
 const DISTANT_PACK_BYTES: u64 = 256 << 10;
-/// The time that a fetch waits for a bulk connection. Dialling again takes 2 seconds at most.
+/// How long a fetch waits for a bulk connection. Reconnecting takes at most 2 seconds.
 pub(super) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The pause before a busy peer is asked again.
+/// How long to wait before retrying a request that the peer refused as busy.
 pub const BUSY_PAUSE: Duration = Duration::from_secs(1);

@@ -1,10 +1,10 @@
-//! The fetch queue, which decides which files to request next, from which peer, and which files to
-//! remove once they arrive.
+//! The fetch queue, which decides which files to request next from each peer. It also tracks
+//! forgotten files: files that are no longer needed and are due to be removed from the store.
 //!
-//! Small files do not wait behind large files, because a task that reads a few kilobytes should not
-//! wait for another task's database. Neither size class may use all streams of a link. Within a
-//! class, more urgent files are fetched first. Background fetches of large files start only while
-//! no others are in progress.
+//! Small and large files are queued separately, because a task that reads a few kilobytes should
+//! not wait for another task's database. Neither size class may use all of a link's streams. Within
+//! a class, more urgent files are fetched first. Background fetches of large files start only while
+//! no more urgent large file is in progress.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,13 +15,14 @@ use muster_proto::{Digest, LinkId};
 
 use crate::{PACK_BYTES, PACK_FILES, SEGMENT_BYTES, SMALL_BYTES};
 
-/// A state machine's outstanding fetches. The queue performs no IO.
+/// The fetches that a master, foreman or worker state machine has requested. The queue performs no
+/// IO.
 #[derive(Debug, Default)]
 pub struct FetchQueue {
     queues: BTreeMap<LinkId, LinkQueue>,
     /// All digests that are being fetched, including fetches on links that have closed.
     in_progress: BTreeMap<Digest, InProgress>,
-    /// Contents to be removed at the next flush.
+    /// Files to remove from the store, until `take_forgotten` collects them.
     forgotten: BTreeSet<Digest>,
     /// Links that may have fetches to start.
     touched: BTreeSet<LinkId>,
@@ -36,15 +37,16 @@ struct LinkQueue {
     open: BTreeMap<Digest, u32>,
 }
 
-/// Small or large contents that are wanted from one peer.
+/// The queue for either the small or the large files from one peer.
 #[derive(Debug, Default)]
 struct SizeClass {
     /// Queued files, ordered by urgency and then by request order.
     waiting: BTreeMap<(Reverse<Urgency>, u64), FileRef>,
     asked: u64,
-    /// The urgency of the contents on each stream.
+    /// The urgency of each batch in progress.
     streams: Vec<Urgency>,
-    /// The window of the link when a batch last ended.
+    /// The link's flow-control window when the last batch finished. A larger window allows more
+    /// streams.
     window_bytes: u64,
 }
 
@@ -69,7 +71,7 @@ pub struct FetchBatch {
 }
 
 impl FetchQueue {
-    /// Queues a file that the state machine wants from the peer of `link`.
+    /// Queues a fetch from the peer on `link`.
     pub fn push(&mut self, link: LinkId, wanted: FileRef, urgency: Urgency) {
         let in_progress = self.in_progress.entry(wanted.digest).or_default();
         in_progress.count += 1;
@@ -113,12 +115,12 @@ impl FetchQueue {
         }
     }
 
-    /// Returns whether a file is queued or being fetched on any link except `but`.
-    pub fn is_under_way(&self, digest: Digest, but: Option<LinkId>) -> bool {
-        let queue = but.and_then(|link| self.queues.get(&link));
-        let from_there = queue.and_then(|queue| queue.open.get(&digest));
+    /// Returns whether a file is queued or being fetched on any link except `except`.
+    pub fn is_under_way(&self, digest: Digest, except: Option<LinkId>) -> bool {
+        let queue = except.and_then(|link| self.queues.get(&link));
+        let excluded_count = queue.and_then(|queue| queue.open.get(&digest));
         let in_progress = self.in_progress.get(&digest);
-        in_progress.is_some_and(|in_progress| in_progress.count > *from_there.unwrap_or(&0))
+        in_progress.is_some_and(|in_progress| in_progress.count > *excluded_count.unwrap_or(&0))
     }
 
     /// Returns the next batch to request. Call this until it returns `None`.
@@ -145,11 +147,11 @@ impl FetchQueue {
     pub fn finish(
         &mut self,
         batch: &FetchBatch,
-        ends: Vec<FetchResult>,
+        results: Vec<FetchResult>,
     ) -> Vec<(Digest, FetchResult)> {
         let digests = batch.wanted.iter().map(|wanted| wanted.digest);
-        let ends: Vec<(Digest, FetchResult)> = digests.zip(ends).collect();
-        for (digest, _) in &ends {
+        let results: Vec<(Digest, FetchResult)> = digests.zip(results).collect();
+        for (digest, _) in &results {
             self.arrived(*digest);
         }
         let Some(queue) = self.queues.get_mut(&batch.link) else {
@@ -158,10 +160,10 @@ impl FetchQueue {
         queue.class(batch.is_large).end(batch.urgency);
         queue.class(batch.is_large).window_bytes = batch.window_bytes;
         self.touched.insert(batch.link);
-        for (digest, _) in &ends {
+        for (digest, _) in &results {
             queue.close(digest);
         }
-        ends
+        results
     }
 
     /// Completes the fetches of files that were stored ahead of the rest of their batch. Returns
@@ -189,8 +191,8 @@ impl FetchQueue {
         {
             self.arrived(wanted.digest);
         }
-        let again = |(digest, times): (Digest, u32)| (0..times).map(move |_| digest);
-        queue.open.into_iter().flat_map(again).collect()
+        let repeat_digest = |(digest, count): (Digest, u32)| (0..count).map(move |_| digest);
+        queue.open.into_iter().flat_map(repeat_digest).collect()
     }
 
     /// Takes the digests of the files to remove.
@@ -231,7 +233,7 @@ impl LinkQueue {
         }
     }
 
-    /// Dequeues the files for one stream: a pack of small files, or one large file.
+    /// Dequeues the files for one stream: several small files, or one large file.
     fn take_batch(&mut self) -> Option<(Vec<FileRef>, Urgency)> {
         let pack = self.small.take_batch();
         if pack.is_some() || self.large.is_postponed() {
@@ -241,9 +243,9 @@ impl LinkQueue {
     }
 
     fn close(&mut self, digest: &Digest) {
-        if let Some(times) = self.open.get_mut(digest) {
-            *times -= 1;
-            if *times == 0 {
+        if let Some(count) = self.open.get_mut(digest) {
+            *count -= 1;
+            if *count == 0 {
                 self.open.remove(digest);
             }
         }
@@ -259,12 +261,12 @@ impl SizeClass {
     /// Changes a queued file's urgency. Returns false if the file is not queued.
     fn raise_urgency(&mut self, digest: Digest, urgency: Urgency) -> bool {
         let is_wanted = |(_, wanted): &(_, &FileRef)| wanted.digest == digest;
-        let place = self.waiting.iter().find(is_wanted).map(|(place, _)| *place);
-        let wanted = place.and_then(|place| self.waiting.remove(&place));
-        let (Some((_, asked)), Some(wanted)) = (place, wanted) else {
+        let key = self.waiting.iter().find(is_wanted).map(|(key, _)| *key);
+        let wanted = key.and_then(|key| self.waiting.remove(&key));
+        let (Some((_, sequence)), Some(wanted)) = (key, wanted) else {
             return false;
         };
-        self.waiting.insert((Reverse(urgency), asked), wanted);
+        self.waiting.insert((Reverse(urgency), sequence), wanted);
         true
     }
 
@@ -286,9 +288,9 @@ impl SizeClass {
     fn take_batch(&mut self) -> Option<(Vec<FileRef>, Urgency)> {
         let urgency = self.next()?;
         let competing = self.streams.iter().filter(|other| **other >= urgency);
-        let most =
+        let streams_max =
             ((self.window_bytes / SEGMENT_BYTES) as usize).clamp(STREAMS_MAX, WIDE_STREAMS_MAX);
-        if competing.count() >= most || self.streams.len() >= most + URGENT_STREAMS_MAX {
+        if competing.count() >= streams_max || self.streams.len() >= streams_max + URGENT_STREAMS_MAX {
             return None;
         }
         self.streams.push(urgency);
@@ -307,17 +309,17 @@ impl SizeClass {
 
     /// Removes a stream that has ended.
     fn end(&mut self, urgency: Urgency) {
-        if let Some(at) = self.streams.iter().position(|other| *other == urgency) {
-            self.streams.swap_remove(at);
+        if let Some(index) = self.streams.iter().position(|other| *other == urgency) {
+            self.streams.swap_remove(index);
         }
     }
 }
 
-/// Concurrent batches per peer and size class. A large file counts once, although it uses several
-/// streams.
+/// The default maximum number of concurrent batches per peer and size class. A large file counts
+/// once, although it uses several streams.
 const STREAMS_MAX: usize = 4;
-/// The upper limit that replaces `STREAMS_MAX` on a path with a large window. Each large file takes
-/// two descriptors.
+/// The maximum number of concurrent batches on a link with a large window. It is limited because
+/// each large file needs two file descriptors.
 const WIDE_STREAMS_MAX: usize = 48;
 /// Extra streams for files that are more urgent than some transfers in progress.
 const URGENT_STREAMS_MAX: usize = 2;
@@ -372,8 +374,8 @@ mod tests {
         assert_eq!(small.len(), STREAMS_MAX);
         for (batch, bytes) in [(&large[0], SMALL_BYTES + 1), (&small[0], SMALL_BYTES)] {
             let digest = batch.wanted[0].digest;
-            let ends = vec![FetchResult::Stored; batch.wanted.len()];
-            assert_eq!(queue.finish(batch, ends)[0], (digest, FetchResult::Stored));
+            let results = vec![FetchResult::Stored; batch.wanted.len()];
+            assert_eq!(queue.finish(batch, results)[0], (digest, FetchResult::Stored));
             let next = batches(&mut queue);
             assert_eq!(next.len(), 1, "another of its kind");
             assert_eq!(next[0].wanted[0].bytes, bytes);
@@ -389,15 +391,15 @@ mod tests {
             batches.iter().map(first).collect()
         };
         (0..6).for_each(|n| queue.push(LINK, large(n), Urgency::Background));
-        let late = batches(&mut queue);
-        assert_eq!(numbers(&late), [0, 1, 2, 3], "nothing else is wanted");
+        let background = batches(&mut queue);
+        assert_eq!(numbers(&background), [0, 1, 2, 3], "nothing else is wanted");
         (10..15).for_each(|n| queue.push(LINK, large(n), Urgency::Staging));
         let staged = batches(&mut queue);
         assert_eq!(numbers(&staged), [10, 11], "two more may begin");
-        queue.finish(&late[0], vec![FetchResult::Stored]);
+        queue.finish(&background[0], vec![FetchResult::Stored]);
         queue.push(LINK, large(20), Urgency::Interactive);
         assert_eq!(numbers(&batches(&mut queue)), [20]);
-        for batch in &late[1..] {
+        for batch in &background[1..] {
             queue.finish(batch, vec![FetchResult::Stored]);
         }
         let others = batches(&mut queue);
@@ -421,17 +423,17 @@ mod tests {
     #[test]
     fn a_lost_link_ends_each_fetch_once() {
         let mut queue = FetchQueue::default();
-        let twice = file(1, 10);
-        queue.push(LINK, twice, Urgency::Staging);
-        let begun = batches(&mut queue);
-        queue.push(LINK, twice, Urgency::Staging);
+        let repeated_file = file(1, 10);
+        queue.push(LINK, repeated_file, Urgency::Staging);
+        let started = batches(&mut queue);
+        queue.push(LINK, repeated_file, Urgency::Staging);
         queue.push(LINK, file(2, 10), Urgency::Staging);
         assert_eq!(
             queue.remove_link(LINK),
-            [twice.digest, twice.digest, file(2, 10).digest]
+            [repeated_file.digest, repeated_file.digest, file(2, 10).digest]
         );
         assert_eq!(
-            queue.finish(&begun[0], vec![FetchResult::Stored]),
+            queue.finish(&started[0], vec![FetchResult::Stored]),
             [],
             "the machine has heard of its end"
         );
@@ -460,17 +462,17 @@ mod tests {
         let mut queue = FetchQueue::default();
         let wanted = file(1, 10);
         queue.push(LINK, wanted, Urgency::Staging);
-        let begun = batches(&mut queue);
+        let started = batches(&mut queue);
         queue.forget(wanted.digest);
         assert!(!queue.has_forgotten());
-        queue.finish(&begun[0], vec![FetchResult::Stored]);
+        queue.finish(&started[0], vec![FetchResult::Stored]);
         assert!(queue.has_forgotten());
         queue.push(LINK, wanted, Urgency::Staging);
         assert!(!queue.has_forgotten(), "it is wanted again before it went");
         queue.forget(wanted.digest);
         queue.push(LINK, wanted, Urgency::Staging);
-        let begun = batches(&mut queue);
-        queue.finish(&begun[0], vec![FetchResult::Stored; 2]);
+        let started = batches(&mut queue);
+        queue.finish(&started[0], vec![FetchResult::Stored; 2]);
         assert!(!queue.has_forgotten());
     }
 

@@ -1,5 +1,5 @@
-//! Finds the stores of other processes on the same host and site, whose files need no network
-//! transfer.
+//! Chooses the directory in which Muster processes on one host register their content stores, so
+//! that they can copy files from each other without using the network.
 
 use std::env;
 use std::path::PathBuf;
@@ -14,14 +14,15 @@ use muster_transport::identity::Credentials;
 pub enum ShareDir {
     /// An explicitly configured directory.
     Path(PathBuf),
-    /// A temporary directory per user, federation and site. Masters register in a separate
-    /// directory that only users search, because there may be a network between a master and its
-    /// children even on one host.
+    /// A directory below the system's temporary directory, specific to the user, federation and
+    /// site. Masters register in a separate directory that only client commands search, because
+    /// there may be a network between a master and its children even on one host.
     PerUser,
 }
 
 impl ShareDir {
-    /// Registers the store of a cache. If that fails, the process works without sharing.
+    /// Registers a worker's or foreman's store. On failure, logs a warning and returns `None`, and
+    /// the process runs without sharing.
     pub fn register_cache(
         &self,
         store: &ContentStore,
@@ -52,16 +53,17 @@ impl ShareDir {
     ) -> Option<HostShare> {
         let peer = credentials.peer();
         let dir = self.directory(credentials, peer);
-        let registered = HostShare::register(&dir, store, name, store_owner(peer.role));
-        registered
-            .inspect_err(|why| {
-                tracing::warn!(dir = %dir.display(), %why, "cannot share cached files with other Muster processes on this host");
+        let result = HostShare::register(&dir, store, name, store_owner(peer.role));
+        result
+            .inspect_err(|error| {
+                tracing::warn!(dir = %dir.display(), why = %error, "cannot share cached files with other Muster processes on this host");
             })
             .ok()
     }
 
-    /// Opens the store of the master `peer`, if the master is registered on this host with the
-    /// `port` at which it was reached. A different port means a proxy, which files must not bypass.
+    /// Opens the store of the master `peer`, if it is registered on this host with the same `port`
+    /// that the caller connected to. A different port means that there is a proxy in between, which
+    /// files must not bypass.
     pub fn open_master_store(
         &self,
         credentials: &Credentials,
@@ -106,7 +108,8 @@ fn store_owner(role: Role) -> StoreOwner {
     }
 }
 
-/// Returns the name of a process's entry. No valid name contains `+`.
+/// Returns the name under which a process registers its store. It is unambiguous, because site and
+/// peer names cannot contain `+`.
 pub fn entry_name(peer: &Peer) -> String {
     format!("{}+{}+{}", peer.site, peer.role, peer.name)
 }

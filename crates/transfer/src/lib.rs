@@ -1,9 +1,11 @@
-//! Transfers files between processes over bulk connections.
+//! Transfers files between Muster processes. Transfers use a QUIC connection of their own, the bulk
+//! connection, separate from the control connection that carries scheduling messages.
 //!
-//! Each pair of processes has one bulk connection, opened by the process that opens their control
+//! Each pair of processes has one bulk connection, opened by the side that opens the control
 //! connection. Large files use additional TCP streams ([`carrier`]), or [`parallel`] QUIC
-//! connections on a fast path without TCP. Either side can send requests: each transfer is a stream
-//! that begins with one [`BulkRequest`](muster_proto::wire::bulk::BulkRequest).
+//! connections if the network is fast and TCP is unavailable. Either side can send requests: each
+//! transfer is a stream that begins with one
+//! [`BulkRequest`](muster_proto::wire::bulk::BulkRequest).
 //!
 //! `fetch` sends requests and `serve` answers them. Both use `parts` for large files, and `push`
 //! sends small files before they are requested. All changes to the content store go through one
@@ -18,7 +20,7 @@
 //!
 //! - Downloads: `fetch.rs`, and for large files `parts.rs` and `parts/segments.rs`.
 //! - The number of connections: `parallel.rs`.
-//! - Small files that are sent together with their frames: `push.rs`.
+//! - Small files that are sent along with the control message that names them: `push.rs`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -68,9 +70,10 @@ struct PoolState {
     by_peer: BTreeMap<Peer, (u64, Link)>,
     /// The push state of each connection to a master or foreman.
     pushes: BTreeMap<Peer, Arc<Pushes>>,
-    /// Number of the last connection that was added. Distinguishes a connection from its successor.
+    /// The sequence number of the newest connection. It distinguishes a connection from a later one
+    /// to the same peer.
     last_number: u64,
-    /// Decides which other workers each worker fetches large contents from.
+    /// Decides which other workers each worker fetches large files from.
     trees: BroadcastTrees,
 }
 
@@ -115,9 +118,9 @@ impl ConnectionPool {
         PoolGuard { pool, peer, number }
     }
 
-    /// Returns the connection to `peer`, and waits up to `limit` for one.
+    /// Returns the connection to `peer`, waiting up to `limit` for it to be established.
     pub async fn wait_for(&self, peer: &Peer, limit: Duration) -> Option<Link> {
-        let found = async {
+        let wait_for_link = async {
             loop {
                 // Register for notifications before checking, so that no new connection is missed.
                 let mut inserted = std::pin::pin!(self.inserted.notified());
@@ -128,7 +131,7 @@ impl ConnectionPool {
                 inserted.await;
             }
         };
-        timeout(limit, found).await.ok()
+        timeout(limit, wait_for_link).await.ok()
     }
 
     /// Returns the push state of the connection to a master or foreman, if connected.
@@ -136,7 +139,7 @@ impl ConnectionPool {
         self.with(|state| state.pushes.get(peer).cloned())
     }
 
-    /// Returns the bytes that may be requested from `peer` at once; 0 without a connection.
+    /// Returns how many bytes may be requested from `peer` at once, or 0 if there is no connection.
     fn window_bytes(&self, peer: &Peer) -> u64 {
         self.get(peer).map_or(0, |link| {
             let parallel = link
@@ -147,18 +150,18 @@ impl ConnectionPool {
         })
     }
 
-    /// Traffic over the connection to `peer`, if there is one.
+    /// Returns traffic statistics for the connection to `peer`, if there is one.
     pub fn statistics(&self, peer: &Peer) -> Option<LinkStatistics> {
         self.get(peer).map(|link| link.statistics())
     }
 
     /// Returns the workers from which the worker on `link` may fetch a file. `port` is where the
-    /// asking worker itself serves files.
+    /// requesting worker serves files to others.
     fn site_peers(&self, link: &Link, digest: Digest, port: u16) -> Vec<SitePeer> {
         let address = SocketAddr::new(link.remote_address().ip(), port);
         self.with(|state| {
             let connections = &state.by_peer;
-            let is_here = |peer: &SitePeer| {
+            let is_connected = |peer: &SitePeer| {
                 let peer = Peer {
                     name: peer.name.clone(),
                     ..link.peer().clone()
@@ -167,14 +170,14 @@ impl ConnectionPool {
                     .get(&peer)
                     .is_some_and(|(_, connection)| !connection.is_closed())
             };
-            state.trees.join(digest, link.peer(), address, is_here)
+            state.trees.join(digest, link.peer(), address, is_connected)
         })
     }
 
     /// Closes all connections.
     pub fn close(&self, code: CloseCode) {
-        let all = self.with(|state| std::mem::take(&mut state.by_peer));
-        for (_, link) in all.into_values() {
+        let connections = self.with(|state| std::mem::take(&mut state.by_peer));
+        for (_, link) in connections.into_values() {
             link.close(code);
         }
     }
@@ -190,16 +193,17 @@ impl ConnectionPool {
     }
 }
 
-/// Contents up to this length are sent in packs, held in memory, and written at once.
+/// The maximum size of a small file. Small files are held in memory, and are sent and written in
+/// batches called packs.
 pub const SMALL_BYTES: u64 = 1 << 20;
 /// The maximum size of a pack, which is half of a stream's window.
 pub const PACK_BYTES: u64 = 4 << 20;
 /// The maximum number of files in a pack.
 pub const PACK_FILES: usize = 256;
-/// Bytes read from or written to the disk at once.
+/// The size of one disk read or write.
 pub const CHUNK_BYTES: usize = 256 << 10;
 /// The size of one request for part of a large file. The data and its proofs fit into a stream's
 /// window.
 pub const SEGMENT_BYTES: u64 = 2_016 << 10;
-/// Timeout of a transfer without progress. Its total time is not limited.
+/// How long a transfer may go without progress. Its total duration is not limited.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -36,13 +36,13 @@ pub use udp_proxy::{Connectivity, NetworkConditions, TrafficBytes, UdpProxy};
 /// The cost of one transfer.
 #[derive(Clone, Copy, Debug)]
 pub struct Measurement {
-    /// From the first request until the last byte is stored.
+    /// The time from the first request until the last byte is stored.
     pub seconds: f64,
     /// CPU time of both sides and the proxy, in seconds.
     pub cpu_seconds: f64,
-    /// The time taken by the second half of the bytes, after the windows have grown.
+    /// The time to transfer the second half of the bytes, which excludes the ramp-up.
     pub second_half_seconds: f64,
-    /// The share of the sent bytes that the proxy's queue has dropped.
+    /// The fraction of the sent bytes that were dropped because the proxy's queue was full.
     pub dropped: f64,
     /// The largest packet size that the path carries.
     pub packet_bytes: u16,
@@ -51,34 +51,29 @@ pub struct Measurement {
 /// The reason why a measurement failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// No identities could be created.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// No socket could be opened.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
-    /// No connection could be established.
     #[error(transparent)]
     Dial(#[from] DialError),
     #[error("the connection broke: {0}")]
     ReceiveError(#[from] CloseReason),
-    /// A content store failed.
     #[error(transparent)]
     Content(#[from] ContentError),
-    /// The system did not provide a resource.
     #[error("the benchmark failed: {0}")]
     System(#[from] io::Error),
     /// The TLS configurations of the two ends do not match.
     #[error(transparent)]
     Tls(#[from] rustls::Error),
-    /// Some contents did not arrive.
     #[error("{missing} files did not arrive")]
     Missing { missing: usize },
 }
 
-/// Transfers new files of these lengths from one store to another, as a foreman does for its site.
+/// Measures transferring newly generated files of the given lengths from one store to another.
 ///
-/// With `conditions` there is a proxy between the two. The directory `dir` holds both stores afterwards.
+/// If `conditions` is set, a proxy simulates that network. Both stores are created in `dir` and are
+/// not removed.
 ///
 /// # Errors
 /// See [`BenchError`].
@@ -92,8 +87,8 @@ pub fn measure_transfer(
         target,
         wanted,
     } = TestFiles::create(dir, lengths)?;
-    let (far, near) = (StoreHandle::start(source)?, StoreHandle::start(target)?);
-    transfer(conditions, far, near, &wanted)
+    let (sender_store, receiver_store) = (StoreHandle::start(source)?, StoreHandle::start(target)?);
+    transfer(conditions, sender_store, receiver_store, &wanted)
 }
 
 /// Measures a transfer between two processes that share files on one host. They are connected, but
@@ -109,10 +104,10 @@ pub fn measure_host_share(dir: &Path, lengths: &[u64]) -> Result<Measurement, Be
     } = TestFiles::create(dir, lengths)?;
     let host = dir.join("host");
     let [master, worker] = [Role::Master, Role::Worker].map(|role| entry_name(&peer(role)));
-    let _entered = HostShare::register(&host, &source, &master, StoreOwner::Master)?;
-    let own = HostShare::register(&host, &target, &worker, StoreOwner::Worker)?;
-    let near = StoreHandle::start(target)?.with_host_share(Some(own), true);
-    transfer(None, StoreHandle::start(source)?, near, &wanted)
+    let _registration = HostShare::register(&host, &source, &master, StoreOwner::Master)?;
+    let host_share = HostShare::register(&host, &target, &worker, StoreOwner::Worker)?;
+    let receiver_store = StoreHandle::start(target)?.with_host_share(Some(host_share), true);
+    transfer(None, StoreHandle::start(source)?, receiver_store, &wanted)
 }
 
 /// Measures the minimum cost of copying files between stores: each file is read, hashed and written
@@ -168,7 +163,7 @@ impl Stopwatch {
     }
 }
 
-/// Two stores, with files that are in the first and wanted in the second.
+/// A source store that holds the `wanted` files, and an empty target store.
 struct TestFiles {
     source: Arc<ContentStore>,
     target: Arc<ContentStore>,
@@ -189,22 +184,22 @@ impl TestFiles {
     }
 }
 
-/// Transfers the `wanted` files from the store `far` to the store `near`.
+/// Transfers the `wanted` files from the store `sender_store` to the store `receiver_store`.
 fn transfer(
     conditions: Option<NetworkConditions>,
-    far: StoreHandle,
-    near: StoreHandle,
+    sender_store: StoreHandle,
+    receiver_store: StoreHandle,
     wanted: &[FileRef],
 ) -> Result<Measurement, BenchError> {
     let accepted = Arc::new(ConnectionPool::default());
     let serve_link = move |link: Link| {
-        let (accepted, far) = (Arc::clone(&accepted), far.clone());
+        let (accepted, sender_store) = (Arc::clone(&accepted), sender_store.clone());
         async move {
             if link.is_parallel() {
-                return parallel::accept(link, &accepted, far).await;
+                return parallel::accept(link, &accepted, sender_store).await;
             }
             let _guard = accepted.insert(link.clone());
-            serve(link, Arc::default(), far).await;
+            serve(link, Arc::default(), sender_store).await;
         }
     };
     let bytes = wanted.iter().map(|file| file.bytes).sum();
@@ -212,8 +207,8 @@ fn transfer(
         let connections = Arc::new(ConnectionPool::default());
         let _guard = connections.insert(link.clone());
         let missing = tokio::select! {
-            missing = fetch_all(&connections, &near, link.peer(), wanted) => missing,
-            () = parallel::maintain(&link, credentials, &near) => wanted.len(),
+            missing = fetch_all(&connections, &receiver_store, link.peer(), wanted) => missing,
+            () = parallel::maintain(&link, credentials, &receiver_store) => wanted.len(),
         };
         match missing {
             0 => Ok(()),
@@ -222,19 +217,19 @@ fn transfer(
     })
 }
 
-/// Writes incompressible contents of this length into `store`, different for each number.
+/// Writes an incompressible file into `store`, using `number` as the seed.
 fn write_test_file(store: &ContentStore, number: u64, bytes: u64) -> Result<FileRef, ContentError> {
     let mut stream = blake3::Hasher::new()
         .update(&number.to_le_bytes())
         .finalize_xof();
     let mut writer = store.writer(bytes)?;
     let mut chunk = vec![0; 1 << 20];
-    let mut left = bytes;
-    while left > 0 {
-        let length = left.min(chunk.len() as u64) as usize;
+    let mut bytes_left = bytes;
+    while bytes_left > 0 {
+        let length = bytes_left.min(chunk.len() as u64) as usize;
         stream.fill(&mut chunk[..length]);
         writer.write_all(&chunk[..length])?;
-        left -= length as u64;
+        bytes_left -= length as u64;
     }
     let (digest, bytes) = writer.finish(None)?;
     // Precompute the hash pairs, as if the file had been served before.
@@ -242,7 +237,7 @@ fn write_test_file(store: &ContentStore, number: u64, bytes: u64) -> Result<File
     Ok(FileRef { digest, bytes })
 }
 
-/// Fetches files as the driver does. Returns how many did not arrive.
+/// Fetches files the way a daemon does. Returns how many did not arrive.
 async fn fetch_all(
     connections: &Arc<ConnectionPool>,
     store: &StoreHandle,
@@ -254,36 +249,37 @@ async fn fetch_all(
     wanted
         .iter()
         .for_each(|file| queue.push(link, *file, Urgency::default()));
-    let (sender, mut ended) = tokio::sync::mpsc::channel(1);
+    let (sender, mut finished_batches) = tokio::sync::mpsc::channel(1);
     let mut transfers = Tasks::new();
-    let (mut left, mut missing) = (wanted.len(), 0);
-    while left > 0 {
+    let (mut files_left, mut missing) = (wanted.len(), 0);
+    while files_left > 0 {
         while let Some(mut batch) = queue.next_batch() {
             let (connections, store) = (Arc::clone(connections), store.clone());
             let (peer, sender) = (peer.clone(), sender.clone());
             transfers.spawn("transfer", async move {
-                let ends = fetch(&connections, &store, &peer, &mut batch, &mut |_| false).await;
-                // If the measurement was given up, nothing receives this.
-                sender.send((batch, ends)).await.ok();
+                let results = fetch(&connections, &store, &peer, &mut batch, &mut |_| false).await;
+                // Ignore errors, because the receiver is gone if the measurement was aborted.
+                sender.send((batch, results)).await.ok();
             });
         }
-        let Some((batch, ends)) = ended.recv().await else {
+        let Some((batch, results)) = finished_batches.recv().await else {
             break;
         };
-        for (_, end) in queue.finish(&batch, ends) {
-            left -= 1;
-            missing += usize::from(end != FetchResult::Stored);
+        for (_, fetch_result) in queue.finish(&batch, results) {
+            files_left -= 1;
+            missing += usize::from(fetch_result != FetchResult::Stored);
         }
     }
     missing
 }
 
-/// Runs the two ends of a bulk connection on separate threads, and times `near`.
+/// Connects a server and a client on separate threads, and times `run_client`. `serve_link` serves each accepted
+/// link.
 fn measure_between<F: Future<Output = ()> + Send + 'static>(
     conditions: Option<NetworkConditions>,
     bytes: u64,
-    far: impl Fn(Link) -> F + Send + 'static,
-    near: impl AsyncFnOnce(Link, &Credentials) -> Result<(), BenchError>,
+    serve_link: impl Fn(Link) -> F + Send + 'static,
+    run_client: impl AsyncFnOnce(Link, &Credentials) -> Result<(), BenchError>,
 ) -> Result<Measurement, BenchError> {
     let authority = Authority::ephemeral()?;
     let master = issue(&authority, Role::Master)?;
@@ -292,14 +288,14 @@ fn measure_between<F: Future<Output = ()> + Send + 'static>(
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = thread::spawn(move || -> Result<(), BenchError> {
         Runtime::new()?.block_on(async {
-            let here = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-            let mut listener = listen(here, &master, &[Role::Worker])?;
-            // If the other end could not start, nothing receives this.
+            let listen_address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+            let mut listener = listen(listen_address, &master, &[Role::Worker])?;
+            // Ignore errors, because the client side may have failed to start.
             sender.send(listener.local_address()).ok();
-            let mut served = Tasks::new();
+            let mut server_tasks = Tasks::new();
             let accept = async {
                 while let Some(link) = listener.accept().await {
-                    served.spawn("far end", far(link));
+                    server_tasks.spawn("far end", serve_link(link));
                 }
             };
             tokio::select! {
@@ -310,25 +306,25 @@ fn measure_between<F: Future<Output = ()> + Send + 'static>(
         })
     });
     let Ok(address) = receiver.recv() else {
-        let failed = server.join().unwrap_or(Ok(()));
-        failed?;
+        let server_result = server.join().unwrap_or(Ok(()));
+        server_result?;
         return Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
     };
     let proxy = conditions.map(|conditions| UdpProxy::start_with(address, 1, conditions));
     let proxy = proxy.transpose()?;
     let address = proxy.as_ref().map_or(address, UdpProxy::address);
-    let mut measured = Runtime::new()?.block_on(async {
+    let mut measurement = Runtime::new()?.block_on(async {
         let link = dial(address, &worker, LinkKind::Bulk, &[Role::Master]).await?;
-        let measured = time_transfer(&link, bytes, near(link.clone(), &worker)).await;
+        let measurement = time_transfer(&link, bytes, run_client(link.clone(), &worker)).await;
         link.finish(muster_proto::wire::CloseCode::Done).await;
-        measured
+        measurement
     })?;
     if let Some(TrafficBytes { down, dropped, .. }) = proxy.map(|proxy| proxy.passed()) {
-        measured.dropped = dropped as f64 / (down + dropped).max(1) as f64;
+        measurement.dropped = dropped as f64 / (down + dropped).max(1) as f64;
     }
     drop(stop);
     server.join().unwrap_or(Ok(()))?;
-    Ok(measured)
+    Ok(measurement)
 }
 
 /// Times `transfer`, which receives `bytes` bytes over `link`.
@@ -340,12 +336,12 @@ async fn time_transfer(
     let (stopwatch, mut first_half_seconds) = (Stopwatch::start(), 0.0);
     let mut transfer = std::pin::pin!(transfer);
     loop {
-        if let Ok(ended) = tokio::time::timeout(SAMPLE_INTERVAL, &mut transfer).await {
-            let whole = stopwatch.elapsed();
-            return ended.map(|()| Measurement {
-                second_half_seconds: whole.seconds - first_half_seconds,
+        if let Ok(result) = tokio::time::timeout(SAMPLE_INTERVAL, &mut transfer).await {
+            let total = stopwatch.elapsed();
+            return result.map(|()| Measurement {
+                second_half_seconds: total.seconds - first_half_seconds,
                 packet_bytes: link.statistics().packet_bytes,
-                ..whole
+                ..total
             });
         }
         if link.statistics().received_bytes < bytes / 2 {

@@ -1,4 +1,5 @@
-//! The files of a store that a transfer reads or writes chunk by chunk.
+//! Async wrappers for reading and writing store files in chunks during a transfer. The disk IO runs
+//! on the store's threads.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -52,12 +53,13 @@ impl IncomingFile {
     /// Starts receiving a file from its first byte.
     ///
     /// # Errors
-    /// Fails while another upload of the same contents is open. The peer then asks again.
+    /// Returns `RefusalReason::Busy` while another upload of the same file is open. The peer then
+    /// retries.
     pub async fn create(store: &StoreHandle, file: FileRef) -> Result<IncomingFile, RefusalReason> {
         IncomingFile::open(store, file, Upload::start).await
     }
 
-    /// Continues an interrupted upload, with the errors of [`IncomingFile::create`].
+    /// Continues an interrupted upload. Fails in the same case as [`IncomingFile::create`].
     pub async fn resume(store: &StoreHandle, file: FileRef) -> Result<IncomingFile, RefusalReason> {
         IncomingFile::open(store, file, Upload::resume).await
     }
@@ -85,7 +87,7 @@ impl IncomingFile {
             .map_or(0, |upload| upload.received_bytes())
     }
 
-    /// Appends `chunk`, and waits for the disk.
+    /// Appends `chunk`, and waits until it is written.
     pub async fn write(&mut self, chunk: Vec<u8>) -> Result<(), DiskFailed> {
         let writer = std::mem::replace(
             &mut self.writer,
@@ -93,10 +95,10 @@ impl IncomingFile {
                 digest: self.digest,
             }),
         );
-        let contents = Arc::clone(self.store.contents());
+        let content_store = Arc::clone(self.store.contents());
         let write = move || {
-            let written = writer.and_then(|mut writer| writer.write_all(&chunk).map(|()| writer));
-            Ok(written.inspect_err(|error| contents.note_error(error)))
+            let result = writer.and_then(|mut writer| writer.write_all(&chunk).map(|()| writer));
+            Ok(result.inspect_err(|error| content_store.note_error(error)))
         };
         self.writer = self
             .store
@@ -110,10 +112,10 @@ impl IncomingFile {
     /// Verifies and publishes the file.
     pub async fn publish(self) -> StoreResult {
         let IncomingFile { store, writer, .. } = self;
-        let contents = Arc::clone(store.contents());
+        let content_store = Arc::clone(store.contents());
         let finish = move || {
             store_result(
-                &contents,
+                &content_store,
                 writer.and_then(|writer| writer.into_inner().finish()),
             )
         };
@@ -140,7 +142,7 @@ impl OutgoingFile {
         }
         let mut file = match store.open_object(digest) {
             Err(ContentError::Absent { .. }) => return Ok(OutgoingFile::Absent(digest)),
-            opened => opened?,
+            result => result?,
         };
         let remaining = file.metadata()?.len();
         if remaining > SMALL_BYTES {
@@ -177,21 +179,22 @@ impl FileReader {
         self.remaining
     }
 
-    /// Restricts an unused reader to a byte range, clamped to the file's length.
+    /// Restricts the reader to a byte range, clamped to the file's length. Call this before the
+    /// first read.
     pub fn limit_to(&mut self, offset: u64, bytes: u64) {
         self.offset = offset.min(self.remaining);
         self.remaining = bytes.min(self.remaining - self.offset);
     }
 
-    /// Reads the next `most` bytes, or the rest of the file.
+    /// Reads the next chunk, of up to `bytes_max` bytes.
     ///
     /// # Errors
     /// Fails if the file cannot be read or has become shorter.
-    pub async fn read(&mut self, most: usize) -> io::Result<Vec<u8>> {
+    pub async fn read(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
         let (file, offset, bytes) = (
             Arc::clone(&self.file),
             self.offset,
-            self.remaining.min(most as u64),
+            self.remaining.min(bytes_max as u64),
         );
         self.offset += bytes;
         self.remaining -= bytes;

@@ -1,9 +1,11 @@
-//! Adds parallel connections to a bulk connection whose path is fast.
+//! Opens additional QUIC connections next to a peer's primary bulk (file transfer) connection when
+//! the network is fast.
 //!
-//! A connection can use only one core, and the first connection also shares its thread with the
-//! event loop. The dialling side therefore measures the rate during transfers, and opens more
+//! A QUIC connection can use only one core, and the primary connection also shares its thread with
+//! the event loop. The dialling side therefore measures the rate during transfers, and opens more
 //! connections as needed. They carry segments of large files in both directions, and are closed
-//! when idle. A slow link keeps a single connection, so it takes only one share of a bottleneck.
+//! when idle. A slow link keeps a single connection, so that it does not take more than its fair
+//! share of a bottleneck.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,68 +39,70 @@ pub fn maintain<'a>(
     })
 }
 
-/// Serves a parallel connection that a peer has dialled, as long as that peer's bulk connection lasts.
+/// Serves a parallel connection that a peer has dialled, until the peer's primary connection
+/// closes.
 pub async fn accept(link: Link, connections: &ConnectionPool, store: StoreHandle) {
-    let first = connections.get(link.peer());
-    match first.filter(|first| first.parallel_links().len() < ACCEPTED_MAX) {
-        Some(first) => serve_parallel(&first, link, store).await,
+    let primary = connections.get(link.peer());
+    match primary.filter(|primary| primary.parallel_links().len() < ACCEPTED_MAX) {
+        Some(primary) => serve_parallel(&primary, link, store).await,
         None => link.close(CloseCode::Full),
     }
 }
 
-/// Adds connections until the transfers have ended.
+/// Adds connections as the transfer rate grows. Returns, which closes them, once the transfers have
+/// ended.
 async fn follow_rate(link: &Link, credentials: &Credentials, store: &StoreHandle) {
-    let (mut served, mut dialled, mut used_at) = (Tasks::new(), 0, Instant::now());
+    let (mut server_tasks, mut dialled, mut last_used) = (Tasks::new(), 0, Instant::now());
     loop {
-        let wanted = connections_for(measure_rate(link).await).min(transfer_threads());
+        let target_count = connections_for(measure_rate(link).await).min(transfer_threads());
         if link
             .parallel_links()
             .iter()
             .chain([link])
             .any(|connection| connection.window().is_used())
         {
-            used_at = Instant::now();
-        } else if dialled == 0 || used_at.elapsed() > IDLE_TIME {
+            last_used = Instant::now();
+        } else if dialled == 0 || last_used.elapsed() > IDLE_TIME {
             return;
         }
-        if dialled < wanted {
-            // A connection that fails is not replaced before the next transfer.
+        if dialled < target_count {
+            // Count failed attempts too, so that they are not retried until the next transfer.
             dialled += 1;
             match dial_parallel(link.remote_address(), credentials, link.peer().role).await {
                 Ok(added) if added.peer() == link.peer() => {
-                    let (first, store) = (link.clone(), store.clone());
-                    served.spawn("parallel connection", async move {
-                        serve_parallel(&first, added, store).await
+                    let (primary, store) = (link.clone(), store.clone());
+                    server_tasks.spawn("parallel connection", async move {
+                        serve_parallel(&primary, added, store).await
                     });
                 }
-                Ok(other) => other.close(CloseCode::Done),
-                Err(why) => tracing::debug!(peer = %link.peer(), %why, "no parallel connection"),
+                Ok(wrong_peer) => wrong_peer.close(CloseCode::Done),
+                Err(error) => tracing::debug!(peer = %link.peer(), why = %error, "no parallel connection"),
             }
         }
     }
 }
 
-/// Returns the bytes per second of the busier direction.
+/// Measures the transfer rate in the busier direction, in bytes per second.
 async fn measure_rate(link: &Link) -> u64 {
-    let (began, before) = (Instant::now(), link.statistics());
+    let (start, before) = (Instant::now(), link.statistics());
     sleep(before.rtt.max(MEASURED_TIME_MIN)).await;
     let after = link.statistics();
     let bytes =
         (after.sent_bytes - before.sent_bytes).max(after.received_bytes - before.received_bytes);
-    (bytes as f64 / began.elapsed().as_secs_f64()) as u64
+    (bytes as f64 / start.elapsed().as_secs_f64()) as u64
 }
 
 fn connections_for(bytes_per_s: u64) -> usize {
     usize::from(bytes_per_s >= FAST_BYTES_PER_S) + (bytes_per_s / CORE_BYTES_PER_S) as usize
 }
 
-async fn serve_parallel(first: &Link, link: Link, store: StoreHandle) {
+async fn serve_parallel(primary: &Link, link: Link, store: StoreHandle) {
     let added = AddedLink {
-        first,
-        link: first.add_parallel(link),
+        first: primary,
+        link: primary.add_parallel(link),
     };
     let mut server = Tasks::new();
-    // Without a pool there are no pushes, which belong to the first connection.
+    // Serve with an empty pool, which disables pushed files. They use only the primary connection.
     server.spawn_on(
         &added.link.runtime(),
         "parallel server",
@@ -106,7 +110,7 @@ async fn serve_parallel(first: &Link, link: Link, store: StoreHandle) {
     );
     tokio::select! {
         () = server.join() => {}
-        _ = first.closed() => {}
+        _ = primary.closed() => {}
         () = added.link.close_when_revoked() => {}
     }
 }
@@ -130,7 +134,7 @@ impl Drop for AddedLink<'_> {
 /// One more connection is dialled for each multiple of this rate, which is half of what a slow core
 /// can carry.
 const CORE_BYTES_PER_S: u64 = 200_000_000;
-/// The shortest measurement. A transfer that ends within it is not worth a handshake.
+/// The minimum duration of a rate measurement. A shorter transfer is not worth another handshake.
 const MEASURED_TIME_MIN: Duration = Duration::from_millis(50);
 /// The time after which unused parallel connections are closed.
 const IDLE_TIME: Duration = Duration::from_secs(10);
@@ -182,9 +186,9 @@ mod tests {
             let added = dial_parallel(address, &foreman, Role::Master)
                 .await
                 .unwrap();
-            let (first, source) = (dialled.clone(), source.clone());
+            let (primary, source) = (dialled.clone(), source.clone());
             tasks.spawn("test", async move {
-                serve_parallel(&first, added, source).await
+                serve_parallel(&primary, added, source).await
             });
             assert!(
                 accepted
@@ -195,7 +199,7 @@ mod tests {
         let mut queue = FetchQueue::default();
         queue.push(LinkId(1), FileRef { digest, bytes }, Urgency::default());
 
-        let ends = fetch(
+        let results = fetch(
             &pool,
             &target,
             foreman.peer(),
@@ -204,7 +208,7 @@ mod tests {
         )
         .await;
 
-        assert_eq!(ends, [FetchResult::Stored]);
+        assert_eq!(results, [FetchResult::Stored]);
         assert!(target.contents().verify(digest).unwrap());
         let links = accepted.parallel_links();
         assert!(

@@ -1,8 +1,8 @@
 //! Transfers large files in parts, over several streams.
 //!
-//! Each part is verified on arrival and added to a partial file in the store. An interrupted
-//! transfer therefore resumes with the missing parts, and parts can be served to other peers before
-//! the rest has arrived.
+//! A part is a range of 16 KiB groups. Each part is verified on arrival and added to a partial file
+//! in the store. An interrupted transfer therefore resumes with the missing parts, and parts can be
+//! served to other peers before the rest has arrived.
 
 mod segments;
 
@@ -37,7 +37,7 @@ use crate::store_threads::BUSY_TIMEOUT;
 #[derive(Debug)]
 pub struct IncomingParts {
     partial: DropOn<Arc<Partial>>,
-    /// Bytes that have arrived. Changes when there is more to serve.
+    /// The number of bytes received. Serving streams watch it to learn when more data is available.
     received: watch::Sender<u64>,
 }
 
@@ -53,12 +53,13 @@ impl IncomingParts {
         &self.partial
     }
 
-    /// Records that more of the contents has arrived. The first bytes of a transfer are reported as an event.
+    /// Records that `written` more bytes have arrived. For the first bytes, also reports that the
+    /// transfer has started.
     pub(super) fn record_received(&self, written: u64, is_first: &mut bool, store: &StoreHandle) {
         if written > 0 && std::mem::take(is_first) {
             store.report_started(self.partial.tree().digest);
         }
-        self.received.send_modify(|all| *all += written);
+        self.received.send_modify(|total| *total += written);
     }
 
     /// The number of bytes that have arrived.
@@ -80,21 +81,22 @@ pub(super) fn fetch<'a>(
     Box::pin(async move {
         let FileRef { digest, bytes } = wanted;
         loop {
-            // The permit is returned during each pause, so that one stalled peer does not hold up others.
+            // Acquire a download permit per attempt and release it for each pause, so that one
+            // stalled peer does not hold up the others.
             let permit = store.threads().downloads.acquire().await;
             let pause = match store.look_up_on_host(HashTree { digest, bytes }).await {
                 HostLookup::Stored => return FetchResult::Stored,
                 HostLookup::Wait => POLL_INTERVAL,
                 HostLookup::Fetch(claim) => {
-                    let end = tokio::select! {
-                        end = fetch_from(connections, store, peer, wanted) => end,
+                    let result = tokio::select! {
+                        result = fetch_from(connections, store, peer, wanted) => result,
                         never = renew_claim(store, digest, claim) => match never {},
                     };
-                    if end == Some(FetchResult::DiskFull) {
+                    if result == Some(FetchResult::DiskFull) {
                         store.discard_parts(digest).await;
                     }
-                    if let Some(end) = end {
-                        return end;
+                    if let Some(result) = result {
+                        return result;
                     }
                     BUSY_PAUSE
                 }
@@ -105,26 +107,27 @@ pub(super) fn fetch<'a>(
     })
 }
 
-/// Renews a claim while its transfer makes progress. Otherwise the claim expires, and other
-/// processes of the host fetch the file for themselves.
+/// Keeps renewing `claim`, the right to fetch this file for the whole host, as long as the transfer
+/// makes progress. If the claim expires, other processes on the host fetch the file themselves.
 async fn renew_claim(
     store: &StoreHandle,
     digest: Digest,
     claim: Option<DropOn<FetchClaim>>,
 ) -> std::convert::Infallible {
-    let (claim, mut reported) = (claim.map(Arc::new), 0);
+    let (claim, mut last_received) = (claim.map(Arc::new), 0);
     loop {
         sleep(CLAIM_RENEW_INTERVAL).await;
         let received = store.received_bytes(digest);
         if let Some(claim) = claim.clone()
-            && std::mem::replace(&mut reported, received) != received
+            && std::mem::replace(&mut last_received, received) != received
         {
             store.threads().run(move || claim.renew()).await.ok();
         }
     }
 }
 
-/// Returns the result of a fetch, or `None` if the peer is busy.
+/// Fetches a file from its URL, from other workers at the site, or from `peer`, in that order.
+/// Returns `None` if the peer is busy.
 async fn fetch_from(
     connections: &ConnectionPool,
     store: &StoreHandle,
@@ -151,27 +154,27 @@ async fn fetch_from(
     if store.uses_url_sources()
         && bytes >= PEER_FETCH_BYTES_MIN
         && peer.role == Role::Master
-        && let Some(end) = url_source::download(connections, peer, store, &incoming).await
+        && let Some(result) = url_source::download(connections, peer, store, &incoming).await
     {
-        return Some(end);
+        return Some(result);
     }
     if let Some(site_peers) = store.site_peers().filter(|_| bytes >= PEER_FETCH_BYTES_MIN)
         && let Some(link) = connections.wait_for(peer, CONNECTION_TIMEOUT).await
-        && let Some(end) = site_peers.fetch(&link, store, &incoming).await
+        && let Some(result) = site_peers.fetch(&link, store, &incoming).await
     {
-        return Some(end);
+        return Some(result);
     }
-    let mut fruitless = 0;
-    while fruitless < FRUITLESS_ATTEMPTS_MAX
+    let mut attempts_without_progress = 0;
+    while attempts_without_progress < FRUITLESS_ATTEMPTS_MAX
         && let Some(link) = connections.wait_for(peer, CONNECTION_TIMEOUT).await
     {
         let before = *incoming.received.borrow();
         match fetch_missing(&link, store, &incoming).await {
-            Ok(end) => return Some(end),
+            Ok(result) => return Some(result),
             Err(ReceiveError::Stream(TransferError::BUSY)) => return None,
             Err(error) => {
-                let brought = *incoming.received.borrow() - before;
-                tracing::warn!(%peer, %digest, brought, why = %error, "a transfer was interrupted");
+                let received_bytes = *incoming.received.borrow() - before;
+                tracing::warn!(%peer, %digest, brought = received_bytes, why = %error, "a transfer was interrupted");
                 match error {
                     ReceiveError::Stream(
                         TransferError::ConnectionLost | TransferError::Stalled,
@@ -180,14 +183,14 @@ async fn fetch_from(
                     ReceiveError::Stream(TransferError::Refused(_) | TransferError::Protocol)
                     | ReceiveError::WrongContents => break,
                 }
-                fruitless = if brought == 0 { fruitless + 1 } else { 0 };
+                attempts_without_progress = if received_bytes == 0 { attempts_without_progress + 1 } else { 0 };
             }
         }
     }
     Some(FetchResult::Failed)
 }
 
-/// Fetches the missing parts from the peer of a link, and publishes the contents.
+/// Fetches the missing parts over `link`, and publishes the complete file.
 pub(super) async fn fetch_missing(
     link: &Link,
     store: &StoreHandle,
@@ -199,14 +202,14 @@ pub(super) async fn fetch_missing(
     // Sync unless the sender is a master. A master keeps its copy, but other peers delete their
     // copies after the acknowledgement.
     if link.peer().role != Role::Master {
-        let (contents, whole) = (Arc::clone(store.contents()), Arc::clone(incoming));
+        let (content_store, complete_file) = (Arc::clone(store.contents()), Arc::clone(incoming));
         let sync = move || {
-            contents
-                .sync_partial(whole.partial())
-                .inspect_err(|error| contents.note_error(error))
+            content_store
+                .sync_partial(complete_file.partial())
+                .inspect_err(|error| content_store.note_error(error))
         };
-        let synced = store.threads().run_long(sync).await;
-        synced
+        let sync_result = store.threads().run_long(sync).await;
+        sync_result
             .unwrap_or_else(|error| Err(error.into()))
             .map_err(|error| log_disk_error(&error))?;
     }
@@ -220,7 +223,7 @@ pub(super) async fn fetch_missing(
     }
 }
 
-/// Logs that contents could not be stored.
+/// Logs that a file could not be stored.
 fn log_disk_error(error: &ContentError) -> ReceiveError {
     tracing::warn!(why = %error, "cannot store a large file");
     ReceiveError::Disk
@@ -247,8 +250,8 @@ pub(super) async fn proof(
     groups: &Groups,
     store: &StoreHandle,
 ) -> Result<Vec<u8>, RequestError> {
-    let proved = store.open_parts(digest, vec![range(groups)]).await;
-    let Some(source) = proved.map_err(|error| log_read_error(&error))? else {
+    let open_result = store.open_parts(digest, vec![range(groups)]).await;
+    let Some(source) = open_result.map_err(|error| log_read_error(&error))? else {
         return Ok(Vec::new());
     };
     let pairs = store
@@ -260,7 +263,7 @@ pub(super) async fn proof(
         .unwrap_or_default())
 }
 
-/// Answers a request for parts of contents that are stored or arriving.
+/// Answers a request for parts of a file that is stored or still arriving.
 pub(super) async fn send(
     digest: Digest,
     groups: &[Groups],
@@ -269,17 +272,18 @@ pub(super) async fn send(
     sending: &mut impl Sink,
 ) -> Result<(), RequestError> {
     let ranges: Vec<Range<u64>> = groups.iter().map(range).collect();
-    let (mut reader, mut growth, _permit) = loop {
+    let (mut reader, mut progress, _permit) = loop {
         let permit = timeout(BUSY_TIMEOUT, store.threads().uploads.acquire()).await;
         let permit = permit.map_err(|_| RequestError::Local(RefusalReason::Busy))?;
-        let proved = store.open_parts(digest, ranges.clone()).await;
-        match proved.map_err(|error| log_read_error(&error))? {
-            Some(PartsSource { reader, growth }) => {
-                // A file that is still arriving is open anyway, and may have to wait for other peers.
-                let permit = growth.is_none().then_some(permit);
-                break (reader, growth, permit);
+        let open_result = store.open_parts(digest, ranges.clone()).await;
+        match open_result.map_err(|error| log_read_error(&error))? {
+            Some(PartsSource { reader, growth: progress }) => {
+                // Release the upload permit if the file is still arriving, because the file is open
+                // anyway and sending may have to wait for other peers.
+                let permit = progress.is_none().then_some(permit);
+                break (reader, progress, permit);
             }
-            // This process may be fetching the file from another peer right now.
+            // Wait and retry if this process is fetching the file from another peer.
             None if store.is_being_fetched(digest, link.peer()).await => {
                 drop(permit);
                 sleep(POLL_INTERVAL).await;
@@ -289,23 +293,23 @@ pub(super) async fn send(
     };
     stream::write(sending, &reader.tree().bytes.to_le_bytes()).await?;
     while !reader.is_done() {
-        if let Some(growth) = &mut growth {
-            growth.borrow_and_update();
+        if let Some(progress) = &mut progress {
+            progress.borrow_and_update();
         }
-        let read;
-        (reader, read) = store
+        let chunk;
+        (reader, chunk) = store
             .threads()
             .run(move || {
-                let read = reader.read(PARTS_CHUNK_BYTES)?;
-                Ok((reader, read))
+                let chunk = reader.read(PARTS_CHUNK_BYTES)?;
+                Ok((reader, chunk))
             })
             .await
             .map_err(|error| log_read_error(&error))?;
-        if !read.is_empty() {
-            stream::write_owned(sending, read, link.rate_limiter()).await?;
-        } else if let Some(growth) = &mut growth {
+        if !chunk.is_empty() {
+            stream::write_owned(sending, chunk, link.rate_limiter()).await?;
+        } else if let Some(progress) = &mut progress {
             // Wait for the next part to arrive, and fail if the incoming transfer stalls.
-            with_timeout(STALL_TIMEOUT, growth.changed())
+            with_timeout(STALL_TIMEOUT, progress.changed())
                 .await?
                 .map_err(|_| TransferError::ConnectionLost)?;
         }
@@ -318,15 +322,15 @@ fn log_read_error(error: &io::Error) -> RequestError {
     RequestError::Local(RefusalReason::Disk)
 }
 
-/// The source of parts that are served, with a notification of growth.
+/// A reader for the parts that are being served.
 pub(super) struct PartsSource {
     pub(super) reader: DropOn<PartsReader>,
-    /// Notifies of more parts, if the contents are arriving.
+    /// Signals that more parts are available. `None` if the file is complete.
     pub(super) growth: Option<watch::Receiver<u64>>,
 }
 
 impl PartsSource {
-    /// Serves parts of contents that are arriving.
+    /// Creates a source for a file that is still arriving.
     pub(super) fn incoming(
         store: &StoreHandle,
         incoming: &IncomingParts,
@@ -345,7 +349,7 @@ impl PartsSource {
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval at which a claim is renewed while a transfer makes progress.
 const CLAIM_RENEW_INTERVAL: Duration = Duration::from_secs(3);
-/// Consecutive connections without progress before a transfer is given up.
+/// The number of consecutive attempts without progress after which a fetch fails.
 const FRUITLESS_ATTEMPTS_MAX: u32 = 5;
-/// Bytes of parts that are passed to or from another thread at once.
+/// How many bytes are handed to or from a disk thread at once.
 const PARTS_CHUNK_BYTES: usize = 512 << 10;

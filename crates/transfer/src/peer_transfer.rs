@@ -1,5 +1,5 @@
-//! Transfers files between the workers of a site, so that the load on their parent's link does not
-//! grow with their number.
+//! Transfers files between the workers of a site, so that the load on their parent (the foreman or
+//! master) does not grow with the number of workers.
 //!
 //! Before a worker requests a large file from its parent, it asks which workers of its site have
 //! the file or are receiving it (see [`muster_sched::BroadcastTrees`]). The parent sends any parts
@@ -31,7 +31,7 @@ use muster_transport::endpoint::{Link, LinkKind, Listener, dial_parallel, listen
 use muster_transport::identity::Credentials;
 use muster_transport::tasks::Tasks;
 
-/// The other workers of a worker's site.
+/// A worker's state for exchanging files with the other workers of its site.
 #[derive(Debug)]
 pub struct SitePeers {
     credentials: Arc<Credentials>,
@@ -43,13 +43,13 @@ pub struct SitePeers {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The port at which this worker listens, or 0 if it cannot; `None` before it has tried.
+    /// The listening port. It is `None` until first needed, and 0 if listening has failed.
     port: Option<u16>,
     /// Tasks that accept connections.
     tasks: Tasks,
     /// Consecutive failures to connect.
     failures: u32,
-    /// Until this time no worker is asked.
+    /// Peer transfers are disabled until this time.
     paused_until: Time,
 }
 
@@ -64,8 +64,8 @@ impl SitePeers {
         }
     }
 
-    /// Fetches the missing parts from workers that `parent` names. Returns `None` if the rest has to come from the
-    /// parent.
+    /// Fetches the missing parts from the workers that `parent` suggests. Returns `None` if the
+    /// rest has to come from the parent.
     pub(super) async fn fetch(
         &self,
         parent: &Link,
@@ -74,14 +74,14 @@ impl SitePeers {
     ) -> Option<FetchResult> {
         let digest = incoming.partial().tree().digest;
         let port = self.open_listener(parent.remote_address().ip())?;
-        let named = match ask_parent(parent, digest, port).await {
-            Ok(named) => named,
-            Err(why) => {
-                tracing::debug!(%why, "the parent returned no peers for the contents");
+        let sources = match ask_parent(parent, digest, port).await {
+            Ok(sources) => sources,
+            Err(error) => {
+                tracing::debug!(why = %error, "the parent returned no peers for the contents");
                 return None;
             }
         };
-        for peer in named {
+        for peer in sources {
             let link = match self.connect(&peer).await {
                 Some(link) => link,
                 None => continue,
@@ -99,16 +99,17 @@ impl SitePeers {
         None
     }
 
-    /// Dials another worker, and counts failures.
+    /// Connects to another worker and checks its identity. Pauses peer transfers after repeated
+    /// failures.
     async fn connect(&self, peer: &SitePeer) -> Option<Link> {
-        let wanted = Peer {
+        let expected_peer = Peer {
             name: peer.name.clone(),
             ..self.credentials.peer().clone()
         };
         let dialled = dial_parallel(peer.address, &self.credentials, Role::Worker);
         let connected = timeout(DIAL_TIMEOUT, dialled).await;
         let link = connected.ok().and_then(Result::ok);
-        let link = link.filter(|link| *link.peer() == wanted);
+        let link = link.filter(|link| *link.peer() == expected_peer);
         self.with(|state| {
             if link.is_some() {
                 state.failures = 0;
@@ -134,8 +135,8 @@ impl SitePeers {
                 return None;
             }
             Some(*state.port.get_or_insert_with(|| {
-                let any = SocketAddr::new(local_address_for(parent), 0);
-                match listen(any, &self.credentials, &[Role::Worker]) {
+                let bind_address = SocketAddr::new(local_address_for(parent), 0);
+                match listen(bind_address, &self.credentials, &[Role::Worker]) {
                     Ok(listener) => {
                         let port = listener.local_address().port();
                         let site = self.credentials.peer().site.clone();
@@ -143,8 +144,8 @@ impl SitePeers {
                         state.tasks.spawn("site-peers", task);
                         port
                     }
-                    Err(why) => {
-                        tracing::warn!(%why, "files are not served to other workers");
+                    Err(error) => {
+                        tracing::warn!(why = %error, "files are not served to other workers");
                         0
                     }
                 }
@@ -173,7 +174,7 @@ async fn ask_parent(
 /// Accepts connections, and serves a limited number at a time.
 async fn serve_peers(mut listener: Listener, site: String, store: StoreHandle) {
     let permits = Arc::new(Semaphore::new(SERVED_MAX));
-    let mut served = Tasks::new();
+    let mut server_tasks = Tasks::new();
     while let Some(link) = listener.accept().await {
         if link.kind() != LinkKind::Bulk || link.peer().site != site {
             link.close(CloseCode::WrongRole);
@@ -184,7 +185,7 @@ async fn serve_peers(mut listener: Listener, site: String, store: StoreHandle) {
             continue;
         };
         let store = store.clone();
-        served.spawn_on(&link.runtime(), "site-peer", async move {
+        server_tasks.spawn_on(&link.runtime(), "site-peer", async move {
             serve(link, Arc::default(), store).await;
             drop(permit);
         });
@@ -206,8 +207,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 3;
 /// How long peer transfers pause after repeated failures. Network problems are rarely fixed sooner.
 const PAUSE: Span = Span::secs(600);
-/// The maximum number of workers served at once. It covers workers that the parent directs here,
-/// and workers whose source has gone.
+/// The maximum number of workers served at once. It allows for the workers that the parent assigns
+/// to this one, plus workers whose original source has gone away.
 const SERVED_MAX: usize = 16;
 
 #[cfg(test)]
@@ -246,29 +247,30 @@ mod tests {
             .open_listener(HERE)
             .expect("no peer has failed to answer");
         assert_eq!(first.open_listener(HERE), Some(port), "it stays open");
-        for (who, kind, is_served) in [
+        for (client, kind, is_served) in [
             (peer(Role::Worker, "campus", "w2"), LinkKind::Bulk, true),
             (peer(Role::Worker, "campus", "w2"), LinkKind::Control, false),
             (peer(Role::Worker, "cloud", "w2"), LinkKind::Bulk, false),
             (peer(Role::Foreman, "campus", "f"), LinkKind::Bulk, false),
             (peer(Role::User, "campus", "u"), LinkKind::Bulk, false),
         ] {
-            let credentials = authority.issue(&who).expect("a certificate");
+            let credentials = authority.issue(&client).expect("a certificate");
             let dialled = dial(
                 SocketAddr::new(HERE, port),
                 &credentials,
                 kind,
                 &[Role::Worker],
             );
-            // The listener checks the peer after the handshake, which has already ended for the dialer.
+            // Dialling always succeeds, because the listener checks the peer only after the
+            // handshake.
             let link = dialled.await.expect("a handshake");
-            let wanted = BulkRequest::Have(vec![Digest([1; 32])]);
+            let request = BulkRequest::Have(vec![Digest([1; 32])]);
             let mut byte = [9];
-            let asked = async {
-                let (_sending, mut answer) = send_request(&link, &wanted).await?;
+            let exchange = async {
+                let (_sending, mut answer) = send_request(&link, &request).await?;
                 stream::read_exact(&mut answer, &mut byte).await
             };
-            assert_eq!(asked.await.is_ok(), is_served, "{who} by {kind:?}");
+            assert_eq!(exchange.await.is_ok(), is_served, "{client} by {kind:?}");
             assert_eq!(byte, if is_served { [0] } else { [9] });
             if !is_served {
                 assert_eq!(
@@ -288,16 +290,16 @@ mod tests {
             worker(&authority, "w2", dir.path()),
         );
         let address = SocketAddr::new(HERE, first.open_listener(HERE).expect("it has not failed"));
-        let named = |name: &str| SitePeer {
+        let site_peer = |name: &str| SitePeer {
             name: name.to_owned(),
             address,
         };
         for name in ["w3", "w3", "w1", "w3", "w3"] {
-            let connected = second.connect(&named(name)).await;
+            let connected = second.connect(&site_peer(name)).await;
             assert_eq!(connected.is_some(), name == "w1", "{name}");
             assert!(second.open_listener(HERE).is_some());
         }
-        assert!(second.connect(&named("w3")).await.is_none());
+        assert!(second.connect(&site_peer("w3")).await.is_none());
         assert_eq!(second.open_listener(HERE), None);
     }
 }

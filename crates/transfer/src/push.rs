@@ -1,12 +1,13 @@
-//! Sends small files to a distant master or foreman before it asks for them.
+//! Sends (pushes) small files to a master or foreman over a high-latency link before they are
+//! requested.
 //!
-//! A process that receives tasks or results requests their files a moment later. The sender begins
-//! at once, on one stream of the bulk connection, so that these files cost no round trip. The
-//! receiver keeps them in memory, and stores only what its state machine requests.
+//! A process that receives tasks or results will request their files a moment later. The sender
+//! starts sending them at once, on one stream of the bulk connection, which saves a round trip. The
+//! receiver keeps pushed files in memory, and stores only those that its state machine requests.
 //!
-//! A request for a file that was already pushed is answered with the number of that push. If the
-//! receiver still lacks the file after the push has arrived, it repeats the request and receives
-//! the file itself.
+//! Pushes are numbered in sequence. A request for a file that was already pushed is answered with
+//! the push's number. If the receiver still lacks the file after that push has arrived, it repeats
+//! the request, and this time gets the file's contents.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -24,7 +25,7 @@ use crate::store_handle::StoreHandle;
 use crate::stream::{self, TransferError};
 use crate::{PACK_BYTES, PACK_FILES, STALL_TIMEOUT};
 
-/// The pushes of one bulk connection, in both directions.
+/// The push state of one bulk connection, in both directions.
 #[derive(Debug, Default)]
 pub struct Pushes {
     outgoing: Mutex<Outgoing>,
@@ -35,8 +36,8 @@ pub struct Pushes {
 
 #[derive(Debug, Default)]
 struct Outgoing {
-    /// Small files that were recently transferred on the connection. A pushed file has its push
-    /// number until the peer requests it.
+    /// Small files that were recently transferred on the connection. The value is the push number,
+    /// for a pushed file that the peer has not requested yet.
     known: BTreeMap<Digest, Option<u64>>,
     known_by_age: VecDeque<Digest>,
     queue: VecDeque<FileRef>,
@@ -90,12 +91,12 @@ impl Pushes {
         numbers.map(|number| number.filter(|_| is_open)).collect()
     }
 
-    /// Sends what is queued, until the connection or the stream fails.
+    /// Sends queued files until the connection or the stream fails.
     pub(super) async fn send(&self, link: &Link, store: &StoreHandle) {
         self.queued.notified().await;
         if let Ok((mut sending, _receiving)) = link.open().await {
-            // Pushes take priority over responses, which serve later tasks. This fails only if the
-            // stream has ended.
+            // Give pushes priority over responses, which carry files for later tasks. This fails
+            // only if the stream has ended.
             sending.set_priority(2).ok();
             let Err(error) = self.send_queued(&mut sending, link, store).await;
             tracing::debug!(peer = %link.peer(), why = %error, "files are pushed no longer");
@@ -154,9 +155,9 @@ impl Pushes {
     ) -> Result<std::convert::Infallible, TransferError> {
         loop {
             let mut digest = Digest([0; 32]);
-            // The stream is idle for as long as there is no work.
-            let begun = receiving.read_exact(&mut digest.0).await;
-            begun.map_err(|_| TransferError::ConnectionLost)?;
+            // Read without a timeout, because the stream is idle whenever there is nothing to push.
+            let read_result = receiving.read_exact(&mut digest.0).await;
+            read_result.map_err(|_| TransferError::ConnectionLost)?;
             let contents = match stream::read_length(receiving).await? {
                 ABSENT => None,
                 bytes if bytes > PUSHED_BYTES_MAX => return Err(TransferError::Protocol),
@@ -206,8 +207,8 @@ impl Pushes {
 impl Outgoing {
     /// Records that a file is transferred on this connection. Returns its previous push number.
     fn remember(&mut self, digest: Digest, number: Option<u64>) -> Option<u64> {
-        let before = self.known.insert(digest, number);
-        if before.is_none() {
+        let previous = self.known.insert(digest, number);
+        if previous.is_none() {
             self.known_by_age.push_back(digest);
         }
         if self.known.len() > KNOWN_FILES_MAX
@@ -215,7 +216,7 @@ impl Outgoing {
         {
             self.known.remove(&oldest);
         }
-        before.flatten()
+        previous.flatten()
     }
 
     fn take_pack(&mut self) -> Vec<Digest> {
@@ -252,18 +253,19 @@ impl Incoming {
     }
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    // An update interrupted by a panic costs at most a redundant transfer.
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Ignore poisoning, because an interrupted update costs at most a redundant transfer.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The number of files that a connection remembers, to avoid pushing a file twice. The limit is
-/// high because a site downloads the inputs of its reserve long before their tasks are assigned.
+/// high because a site prefetches inputs for its reserve (tasks that it may run while the master is
+/// unreachable) long before those tasks are assigned.
 const KNOWN_FILES_MAX: usize = 65_536;
 /// The memory limit for pushed files that have not been requested: one full send queue, and as much
 /// again in flight.
 const KEPT_BYTES_MAX: u64 = 2 * PACK_BYTES;
-/// The memory overhead of an entry.
+/// The estimated memory overhead per file.
 const ENTRY_BYTES: u64 = 128;
 
 #[cfg(test)]
@@ -284,8 +286,8 @@ mod tests {
         pushes.push([small, large, sent, small]);
 
         assert_eq!(lock(&pushes.outgoing).take_pack(), [small.digest]);
-        let asked = [small.digest, large.digest, small.digest];
-        assert_eq!(pushes.note_transfers(&asked), [Some(1), None, None]);
+        let requested = [small.digest, large.digest, small.digest];
+        assert_eq!(pushes.note_transfers(&requested), [Some(1), None, None]);
     }
 
     #[test]
@@ -296,8 +298,8 @@ mod tests {
             incoming.add(file(n, 0).digest, Some(vec![0; PUSHED_BYTES_MAX as usize]));
         }
 
-        let kept: usize = incoming.files.values().map(Vec::len).sum();
-        assert!((1..=KEPT_BYTES_MAX).contains(&(kept as u64)), "{kept}");
+        let cached_bytes: usize = incoming.files.values().map(Vec::len).sum();
+        assert!((1..=KEPT_BYTES_MAX).contains(&(cached_bytes as u64)), "{cached_bytes}");
         assert!(incoming.files.contains_key(&file(u8::MAX, 0).digest));
         assert!(incoming.has_passed(256) && !incoming.has_passed(257));
     }

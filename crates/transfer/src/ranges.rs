@@ -1,7 +1,9 @@
-//! Moves a large file between a distant user and a master, over as many streams as the path needs.
+//! Transfers a large file between a client and a master over a high-latency link, using enough
+//! concurrent streams to fill the link.
 //!
-//! A user's process has no store, and reads or writes a file sequentially. The receiver therefore
-//! requests ranges in advance and reads them in order. It verifies the digest of the whole file.
+//! A client has no content store, and reads or writes a file sequentially. The receiver therefore
+//! requests byte ranges in advance and reads them in order. It verifies the digest of the whole
+//! file.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,7 +28,7 @@ pub fn is_sent_in_ranges(link: &Link, bytes: u64) -> bool {
 pub struct RangeReader {
     link: Link,
     file: FileRef,
-    /// The end of what has been requested.
+    /// The offset of the first byte that has not been requested yet.
     offset: u64,
     requested: VecDeque<RequestedRange>,
 }
@@ -59,7 +61,7 @@ impl RangeReader {
     /// the file.
     ///
     /// # Errors
-    /// Fails if the transfer fails, or the peer's file has another length.
+    /// Fails if the transfer fails, or if the peer reports a different file length.
     pub async fn read(&mut self) -> Result<Option<Vec<u8>>, TransferError> {
         self.request_ahead().await?;
         let Some(range) = self.requested.front_mut() else {
@@ -88,44 +90,44 @@ impl RangeReader {
         {
             // Do not block while ranges are pending, because the peer may allow another stream only
             // after one of them has been read.
-            let patience = if self.requested.is_empty() {
+            let wait_limit = if self.requested.is_empty() {
                 STALL_TIMEOUT
             } else {
                 Duration::ZERO
             };
-            let opened = match timeout(patience, self.link.open()).await {
-                Err(_) if patience.is_zero() => break,
+            let opened = match timeout(wait_limit, self.link.open()).await {
+                Err(_) if wait_limit.is_zero() => break,
                 opened => opened.map_err(|_| TransferError::Stalled)?,
             };
             let (mut sending, stream) = opened.map_err(|_| TransferError::ConnectionLost)?;
             let (digest, offset) = (self.file.digest, self.offset);
-            let left = (self.file.bytes - offset).min(SEGMENT_BYTES);
-            let credit = self.link.window().receive(left);
+            let bytes_left = (self.file.bytes - offset).min(SEGMENT_BYTES);
+            let credit = self.link.window().receive(bytes_left);
             sending.set_priority(stream::REQUEST_PRIORITY).ok();
             stream::write(
                 &mut sending,
                 &BulkRequest::Range {
                     digest,
                     offset,
-                    bytes: left as u32,
+                    bytes: bytes_left as u32,
                 }
                 .encode(),
             )
             .await?;
             self.requested.push_back(RequestedRange {
                 stream,
-                left,
+                left: bytes_left,
                 has_begun: false,
                 credit,
             });
-            self.offset += left;
+            self.offset += bytes_left;
         }
         Ok(())
     }
 }
 
-/// Waits for the peer to request an offered file's range at `offset`. Returns the response stream
-/// and the range's length.
+/// During an upload, waits for the peer to request the range of `file` that starts at `offset`.
+/// Returns the response stream and the range's length.
 ///
 /// # Errors
 /// Fails if the connection has ended.
@@ -139,13 +141,13 @@ pub async fn accept_range(
             .accept()
             .await
             .map_err(|_| TransferError::ConnectionLost)?;
-        // Other requests are left over from an offer that has failed.
+        // Skip any other request, which is left over from an earlier, failed upload.
         if let Ok(BulkRequest::Range {
             digest,
-            offset: wanted,
+            offset: requested_offset,
             bytes: bytes @ 1..,
         }) = stream::read_request(&mut receiving).await
-            && (digest, wanted) == (file.digest, offset)
+            && (digest, requested_offset) == (file.digest, offset)
             && begin_range(&mut sending, file.bytes, offset).await.is_ok()
         {
             return Ok((sending, u64::from(bytes).min(file.bytes - offset)));
@@ -153,7 +155,8 @@ pub async fn accept_range(
     }
 }
 
-/// Begins the answer to a request. Earlier ranges are sent first, because they are read first.
+/// Starts the response to a range request by sending the file's length. Earlier ranges get higher
+/// priority, because the receiver reads them first.
 pub(crate) async fn begin_range(
     sending: &mut SendStream,
     file_bytes: u64,

@@ -1,4 +1,5 @@
-//! Answers requests of peers for this process's content store.
+//! The server side of a bulk (file transfer) connection: sends files from this process's content
+//! store to peers, and receives uploads from users.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -29,8 +30,8 @@ use crate::open_files::{FileReader, IncomingFile, OutgoingFile};
 
 /// Answers a peer's requests until its bulk connection closes.
 ///
-/// The transport limits a peer's open streams, and so its concurrent requests. `connections` are the connections to
-/// the other processes that are served from `store`.
+/// Concurrent requests are bounded by the transport's limit on open streams. `connections` holds
+/// the connections to all peers that are served from `store`.
 pub fn serve(
     link: Link,
     connections: Arc<ConnectionPool>,
@@ -70,7 +71,7 @@ pub fn serve(
     })
 }
 
-/// A connection over which a user may send inputs.
+/// Per-connection state for a user's uploads.
 struct Sender {
     number: u64,
     /// Whether an input was rejected for lack of disk space.
@@ -78,18 +79,18 @@ struct Sender {
 }
 
 impl Sender {
-    /// Rejects an input that does not fit on the disk. Before the first rejection, waits briefly
-    /// for the master to free space.
+    /// Fails if an upload of `bytes` does not fit on the disk. Unless an earlier upload was already
+    /// rejected, first waits briefly for the master to free space.
     async fn wait_for_free_space(
         &self,
         store: &StoreHandle,
         bytes: u64,
     ) -> Result<(), RequestError> {
         for _ in 0..FREE_SPACE_POLLS_MAX {
-            let contents = Arc::clone(store.contents());
+            let content_store = Arc::clone(store.contents());
             if store
                 .threads()
-                .run(move || Ok(contents.admits_input(bytes)))
+                .run(move || Ok(content_store.admits_input(bytes)))
                 .await
                 .unwrap_or(true)
             {
@@ -122,7 +123,7 @@ struct RequestHandler {
 }
 
 impl RequestHandler {
-    /// Handles the request of one stream.
+    /// Reads and answers the request on one stream.
     async fn handle(self, mut streams: Streams) {
         let request = stream::read_request(&mut streams.receiving).await;
         if !matches!(request, Ok(BulkRequest::OverTcp)) {
@@ -138,21 +139,23 @@ impl RequestHandler {
 
     /// Answers a request. A protocol violation is logged and aborts only this stream.
     async fn answer(&self, request: Result<BulkRequest, TransferError>, mut streams: Streams) {
-        let answered = match request {
+        let result = match request {
             Ok(request) => {
-                // Pushed files go to memory, and their stream stays open.
+                // Exempt the long-lived push stream from the disk stall check, because pushed files
+                // only go to memory.
                 let needs_disk = !matches!(request, BulkRequest::Push);
                 tokio::select! {
                     biased;
-                    answered = self.respond(request, &mut streams.sending, &mut streams.receiving) => answered,
+                    result = self.respond(request, &mut streams.sending, &mut streams.receiving) => result,
                     () = self.store.threads().wait_for_stall(), if needs_disk => Err(RequestError::Local(RefusalReason::Busy)),
                 }
             }
             Err(error) => Err(error.into()),
         };
-        match answered {
+        match result {
             Ok(()) => streams.sending.finish(),
-            // No refusal is sent, so the peer requests the rest again.
+            // The TCP stream failed. Send no refusal, so that the peer requests the rest again over
+            // QUIC.
             Err(RequestError::Peer(error)) if streams.fall_back_after(error) => {}
             Err(RequestError::Peer(error)) => {
                 if error == TransferError::Stalled {
@@ -165,7 +168,7 @@ impl RequestHandler {
                 }
                 streams.refuse(RefusalReason::Protocol);
             }
-            Err(RequestError::Local(why)) => streams.refuse(why),
+            Err(RequestError::Local(reason)) => streams.refuse(reason),
         }
     }
 
@@ -185,8 +188,8 @@ impl RequestHandler {
         let role = link.peer().role;
         match request {
             BulkRequest::Get(digests) => {
-                // Small contents take priority over others on the connection. This fails only for a stream that has
-                // ended.
+                // Give small files priority over large transfers on the connection. This fails only
+                // if the stream has ended.
                 sending.quic.set_priority(1).ok();
                 let credit = link.is_distant().then(|| link.window().send(PACK_BYTES));
                 self.answer_get(&digests, sending).await?;
@@ -217,11 +220,11 @@ impl RequestHandler {
             }
             BulkRequest::Have(digests) => self.answer_have(digests, sending).await,
             BulkRequest::SitePeers { digest, port } if role == Role::Worker => {
-                let named = SitePeer::encode(&connections.site_peers(link, digest, port));
-                Ok(stream::write(sending, &named).await?)
+                let encoded_peers = SitePeer::encode(&connections.site_peers(link, digest, port));
+                Ok(stream::write(sending, &encoded_peers).await?)
             }
-            // Uploaded files determine what is run, so only roles that may submit may upload.
-            // Foremen and workers send outputs only on request.
+            // Only roles that may submit tasks may upload, because uploaded files determine what is
+            // run. Foremen and workers send outputs only on request.
             BulkRequest::Put(digests) if role.may_submit() => {
                 receive_files(digests, store, sender, receiving).await?;
                 Ok(stream::write(sending, &[1]).await?)
@@ -264,19 +267,19 @@ impl RequestHandler {
             .tcp
             .is_none()
             .then(|| self.link.window().send(bytes));
-        let mut sent = parts::send(digest, groups, &self.store, &self.link, sending).await;
-        if sent.is_ok() {
+        let mut send_result = parts::send(digest, groups, &self.store, &self.link, sending).await;
+        if send_result.is_ok() {
             sending.finish();
-            // The parts may take a long time on a slow path, so only the connection's timeout
-            // applies.
+            // Wait for the peer to accept or reject the parts. Use no stall timeout, because they
+            // may take a long time to cross a slow network.
             let answer = receiving.read_arrived(1, &mut Vec::new()).await;
-            sent = answer.map(drop).map_err(Into::into);
+            send_result = answer.map(drop).map_err(Into::into);
         }
-        if let Err(RequestError::Peer(TransferError::Refused(RefusalReason::WrongContents))) = sent
+        if let Err(RequestError::Peer(TransferError::Refused(RefusalReason::WrongContents))) = send_result
         {
             self.store.verify(digest).await;
         }
-        sent
+        send_result
     }
 
     async fn answer_range(
@@ -315,11 +318,11 @@ impl RequestHandler {
         offered: FileRef,
         sending: &mut Direction<SendStream>,
     ) -> Result<(), RequestError> {
-        let contents = Arc::clone(self.store.contents());
+        let content_store = Arc::clone(self.store.contents());
         let exists = self
             .store
             .threads()
-            .run(move || Ok(Upload::exists(&contents, offered.digest)));
+            .run(move || Ok(Upload::exists(&content_store, offered.digest)));
         if exists.await.unwrap_or(false) {
             let file = IncomingFile::resume(&self.store, offered)
                 .await
@@ -358,13 +361,14 @@ impl RequestHandler {
         if self.link.peer().role.may_submit() {
             self.store.report_announced(&digests, self.sender.number);
         }
-        let held = self.store.contains(digests).await;
-        let held = held.map_err(|_| RequestError::Local(RefusalReason::Disk))?;
-        let answer: Vec<u8> = held.into_iter().map(u8::from).collect();
+        let is_stored = self.store.contains(digests).await;
+        let is_stored = is_stored.map_err(|_| RequestError::Local(RefusalReason::Disk))?;
+        let answer: Vec<u8> = is_stored.into_iter().map(u8::from).collect();
         Ok(stream::write(sending, &answer).await?)
     }
 
-    /// Sends the requested files, or the push number for each file that was already pushed.
+    /// Sends the requested files. For a file that was already sent unrequested (see `push`), sends
+    /// only the push's sequence number.
     async fn answer_get(
         &self,
         digests: &[Digest],
@@ -373,28 +377,28 @@ impl RequestHandler {
         let Some(pushes) = &self.pushes else {
             return send_files(digests, &self.store, &self.link, sending).await;
         };
-        let mut unsent = 0;
+        let mut first_unsent = 0;
         let numbers = pushes.note_transfers(digests);
         if numbers.iter().all(Option::is_some) {
             // Send the push numbers first: they are only a few bytes, and the peer needs them to
             // start using the pushed files.
             sending.quic.set_priority(3).ok();
         }
-        for (at, number) in numbers.into_iter().enumerate() {
+        for (index, number) in numbers.into_iter().enumerate() {
             if let Some(number) = number {
-                send_files(&digests[unsent..at], &self.store, &self.link, sending).await?;
+                send_files(&digests[first_unsent..index], &self.store, &self.link, sending).await?;
                 let marker = [PUSHED.to_le_bytes(), number.to_le_bytes()];
                 stream::write(sending, marker.as_flattened()).await?;
-                unsent = at + 1;
+                first_unsent = index + 1;
             }
         }
-        send_files(&digests[unsent..], &self.store, &self.link, sending).await
+        send_files(&digests[first_unsent..], &self.store, &self.link, sending).await
     }
 }
 
 /// The reason why a request was not answered.
 pub(super) enum RequestError {
-    /// The peer violated the protocol or has gone.
+    /// The peer violated the protocol or disconnected.
     Peer(TransferError),
     /// This process cannot answer. The reason is sent to the peer.
     Local(RefusalReason),
@@ -412,11 +416,11 @@ async fn send_files(
     link: &Link,
     sending: &mut Direction<SendStream>,
 ) -> Result<(), RequestError> {
-    let mut left = digests;
-    while !left.is_empty() {
-        let next = left.iter().take(PACK_FILES).copied().collect();
+    let mut remaining = digests;
+    while !remaining.is_empty() {
+        let next = remaining.iter().take(PACK_FILES).copied().collect();
         let pack = read(store, next, link.peer()).await?;
-        left = &left[pack.len()..];
+        remaining = &remaining[pack.len()..];
         for file in pack {
             match file {
                 OutgoingFile::Absent(_) => stream::write(sending, &ABSENT.to_le_bytes()).await?,
@@ -447,7 +451,8 @@ async fn send_large(
     Ok(())
 }
 
-/// Finishes a response, and holds the send credit until the peer has received all of the response.
+/// Finishes a response, and holds its share of the send window until the peer has received all of
+/// it.
 async fn finish_answer(sending: &mut Direction<SendStream>, credit: Option<SendCredit>) {
     sending.finish();
     if credit.is_some() {
@@ -455,28 +460,28 @@ async fn finish_answer(sending: &mut Direction<SendStream>, credit: Option<SendC
     }
 }
 
-/// Opens one pack of files from the start of `digests`, and waits for missing files that are being
-/// fetched.
+/// Opens files from the start of `digests`, up to about `PACK_BYTES` in total. Waits for missing
+/// files that this process is still fetching.
 async fn read(
     store: &StoreHandle,
     digests: Vec<Digest>,
     peer: &Peer,
 ) -> Result<Vec<OutgoingFile>, RequestError> {
-    let failed = |_| RequestError::Local(RefusalReason::Disk);
+    let disk_error = |_| RequestError::Local(RefusalReason::Disk);
     let mut pack = store
         .open_files(digests, PACK_BYTES)
         .await
-        .map_err(failed)?;
+        .map_err(disk_error)?;
     for file in &mut pack {
         while let OutgoingFile::Absent(digest) = *file
             && store.is_being_fetched(digest, peer).await
         {
             sleep(POLL_INTERVAL).await;
-            let again = store
+            let reopened = store
                 .open_files(vec![digest], PACK_BYTES)
                 .await
-                .map_err(failed)?;
-            again.into_iter().for_each(|read| *file = read);
+                .map_err(disk_error)?;
+            reopened.into_iter().for_each(|read| *file = read);
         }
     }
     Ok(pack)
@@ -489,7 +494,7 @@ async fn receive_files(
     receiving: &mut Direction<RecvStream>,
 ) -> Result<(), RequestError> {
     let mut pack = Vec::new();
-    let mut gathered = 0;
+    let mut pack_bytes = 0;
     for digest in digests {
         let bytes = stream::read_length(receiving).await?;
         if bytes > OUTPUT_BYTES_MAX {
@@ -502,7 +507,7 @@ async fn receive_files(
                 .map_err(RequestError::Local)?;
             receive(receiving, bytes, &mut file)
                 .await
-                .map_err(|broken| match broken {
+                .map_err(|receive_error| match receive_error {
                     ReceiveError::Stream(error) => RequestError::Peer(error),
                     ReceiveError::WrongContents => {
                         RequestError::Local(RefusalReason::WrongContents)
@@ -516,10 +521,10 @@ async fn receive_files(
             digest,
             stream::read_small(receiving, bytes, &RateLimiter::default()).await?,
         ));
-        gathered += bytes;
-        if gathered > PACK_BYTES || pack.len() == PACK_FILES {
+        pack_bytes += bytes;
+        if pack_bytes > PACK_BYTES || pack.len() == PACK_FILES {
             store_pack(std::mem::take(&mut pack), store, sender).await?;
-            gathered = 0;
+            pack_bytes = 0;
         }
     }
     store_pack(pack, store, sender).await

@@ -1,10 +1,10 @@
-//! The interface between transfers and the content store. A single thread looks up and removes
-//! files.
+//! The async interface through which transfers use the content store, and report store events to
+//! the daemon's state machine.
 //!
-//! Lookups, writes and removals happen in request order, so a lookup never finds a file that an
-//! earlier request is about to remove. Large files are received and sent on separate threads. They
-//! need no further ordering, because they are looked up here first and are removed only when
-//! complete.
+//! One thread performs lookups, small writes and removals in request order, so a lookup never finds
+//! a file that an earlier request is about to remove. Large files are received and sent on other
+//! threads. They need no further ordering, because they are looked up here first and are removed
+//! only when complete.
 
 mod jobs;
 
@@ -41,7 +41,7 @@ pub struct StoreHandle {
     /// Large files that are arriving. An entry is live as long as a transfer uses it.
     incoming_parts: Arc<Mutex<BTreeMap<Digest, Weak<IncomingParts>>>>,
     events: Arc<StoreEvents>,
-    /// Shares files with other stores of the same host and site, if there may be any.
+    /// Access to the other stores on this host and site, if sharing is enabled.
     host_share: Option<Arc<HostShare>>,
     /// Whether the store belongs to a worker. A worker hard-links stored files into sandboxes, and
     /// waits for files that another worker is fetching.
@@ -49,20 +49,21 @@ pub struct StoreHandle {
     /// The other workers of the site, if the store belongs to a worker.
     site_peers: Option<Arc<SitePeers>>,
     url_sources: Arc<UrlSources>,
-    /// Whether large contents are downloaded from URLs.
+    /// Whether large files are downloaded from their source URLs.
     uses_url_sources: bool,
     own_source: Option<Arc<dyn LocalSource>>,
 }
 
-/// Events for the state machine.
+/// Events that the state machine has not collected yet.
 #[derive(Debug, Default)]
 struct StoreEvents {
     /// Requested files that the store lacks, with the peers that are waiting to hear whether each
     /// file will arrive.
     missing: Mutex<BTreeMap<Digest, Vec<WaitingPeer>>>,
-    /// Contents that have started to arrive.
+    /// Large files that have started to arrive.
     started: Mutex<BTreeSet<Digest>>,
-    /// Contents that users have asked about before a submit, with the numbers of their connections.
+    /// Files that users have announced before submitting tasks, each with the number of the user's
+    /// connection.
     announced: Mutex<BTreeSet<(Digest, u64)>>,
     /// Events that are passed to the state machine unchanged.
     others: Mutex<Vec<StoreEvent>>,
@@ -77,14 +78,15 @@ pub struct WaitingPeer {
     pub answer: oneshot::Sender<bool>,
 }
 
-/// The result of a search for contents in other stores of this host.
+/// The result of looking for a file in the other stores on this host.
 #[derive(Debug)]
 pub(super) enum HostLookup {
     /// The file was found, and is now in this process's store.
     Stored,
     /// Another process on this host is fetching the file.
     Wait,
-    /// The caller must fetch the file. If it holds a claim, it does so for all stores on the host.
+    /// The caller must fetch the file. While it holds the claim, if any, other workers on the host
+    /// wait instead of fetching the file too.
     Fetch(Option<DropOn<FetchClaim>>),
 }
 
@@ -184,11 +186,11 @@ impl StoreHandle {
             return HostLookup::Fetch(None);
         };
         let store = Arc::clone(&self.store);
-        let shared = self
+        let share_result = self
             .threads
             .open(move || host_share.copy_or_claim(&store, wanted))
             .await;
-        match shared.map(DropOn::into_inner) {
+        match share_result.map(DropOn::into_inner) {
             Ok(ShareResult::Stored) => HostLookup::Stored,
             Ok(ShareResult::Claimed(claim)) => HostLookup::Fetch(Some(self.threads.own(claim))),
             Ok(ShareResult::InProgress(renewed_ms))
@@ -208,7 +210,7 @@ impl StoreHandle {
     /// is small and could be copied from the peer's store on this host.
     ///
     /// # Errors
-    /// Fails if the thread has ended.
+    /// Fails if the store's thread has exited.
     pub async fn find_local(&self, peer: &Peer, wanted: Vec<HashTree>) -> io::Result<Vec<bool>> {
         let peer_store = self.host_share.clone();
         let peer_store = peer_store.map(|host_share| (host_share, entry_name(peer)));
@@ -219,7 +221,7 @@ impl StoreHandle {
     /// Returns for each of `digests` whether the store has it.
     ///
     /// # Errors
-    /// Fails if the thread has ended.
+    /// Fails if the store's thread has exited.
     pub async fn contains(&self, digests: Vec<Digest>) -> io::Result<Vec<bool>> {
         self.request(|answer| Job::Contains(digests, answer)).await
     }
@@ -231,26 +233,26 @@ impl StoreHandle {
         stored.unwrap_or_else(|_| vec![StoreResult::DiskFailed; count])
     }
 
-    /// Starts to receive large contents in parts, or joins a transfer that is in progress.
+    /// Starts receiving a large file in parts, or joins a transfer that is in progress.
     ///
     /// # Errors
     /// See [`ContentStore::open_partial`].
     pub(super) async fn open_incoming(
         &self,
-        shape: HashTree,
+        tree: HashTree,
     ) -> Result<Arc<IncomingParts>, ContentError> {
-        if let Some(incoming) = self.find_incoming(shape.digest) {
+        if let Some(incoming) = self.find_incoming(tree.digest) {
             return Ok(incoming);
         }
         let store = Arc::clone(&self.store);
         let partial = self
             .threads
-            .open(move || store.open_partial(shape).map(Arc::new))
+            .open(move || store.open_partial(tree).map(Arc::new))
             .await?;
         let incoming = Arc::new(IncomingParts::new(partial));
         let mut incoming_parts = lock(&self.incoming_parts);
         incoming_parts.retain(|_, incoming| incoming.strong_count() > 0);
-        incoming_parts.insert(shape.digest, Arc::downgrade(&incoming));
+        incoming_parts.insert(tree.digest, Arc::downgrade(&incoming));
         Ok(incoming)
     }
 
@@ -264,7 +266,7 @@ impl StoreHandle {
         lock(&self.incoming_parts).get(&digest)?.upgrade()
     }
 
-    /// Publishes large contents, all parts of which have arrived.
+    /// Publishes a large file once all its parts have arrived.
     ///
     /// # Errors
     /// See [`ContentStore::publish`].
@@ -274,10 +276,10 @@ impl StoreHandle {
         published.await??;
         lock(&self.incoming_parts).remove(&digest);
         if self.is_worker {
-            // Verify an unsealed file once now, so that tasks and other stores on the host do not
-            // have to.
+            // Make sure that the file is marked as verified, so that tasks and other stores on the
+            // host need not hash it.
             let store = Arc::clone(&self.store);
-            let vouched = self.threads.run_long(move || {
+            let verification = self.threads.run_long(move || {
                 store
                     .ensure_verified(digest, FileUse::Data)
                     .inspect_err(|_| {
@@ -286,7 +288,7 @@ impl StoreHandle {
                         let _ = store.verify(digest);
                     })
             });
-            vouched.await??;
+            verification.await??;
         }
         Ok(())
     }
@@ -296,12 +298,12 @@ impl StoreHandle {
     pub(super) async fn discard_parts(&self, digest: Digest) {
         lock(&self.incoming_parts).remove(&digest);
         let store = Arc::clone(&self.store);
-        if let Err(why) = self
+        if let Err(error) = self
             .threads
             .run(move || Ok(store.remove_partial(digest)?))
             .await
         {
-            tracing::warn!(%digest, %why, "a partial file could not be removed");
+            tracing::warn!(%digest, why = %error, "a partial file could not be removed");
         }
     }
 
@@ -329,9 +331,9 @@ impl StoreHandle {
                 if let Some(incoming) = self.find_incoming(digest) {
                     return Ok(Some(PartsSource::incoming(self, &incoming, &ranges)));
                 }
-                // The file may have been published between the two lookups.
-                let held = self.contains(vec![digest]).await?;
-                if held == [true] {
+                // Check again, because the file may have been published between the two lookups.
+                let is_stored = self.contains(vec![digest]).await?;
+                if is_stored == [true] {
                     return Box::pin(self.open_parts(digest, ranges)).await;
                 }
                 Ok(None)
@@ -354,7 +356,7 @@ impl StoreHandle {
         }
     }
 
-    /// Reports that contents are missing.
+    /// Tells the state machine that a file is missing from the store.
     pub(super) fn report_missing(&self, digest: Digest) {
         lock(&self.events.missing).entry(digest).or_default();
         self.events.changed.notify_one();
@@ -364,7 +366,7 @@ impl StoreHandle {
     /// from a different peer. Fetches from `peer` are excluded, because two peers that wait for
     /// each other would deadlock.
     pub(super) async fn is_being_fetched(&self, digest: Digest, peer: &Peer) -> bool {
-        let (answer, answered) = oneshot::channel();
+        let (answer, answer_receiver) = oneshot::channel();
         let peer = peer.clone();
         let register = || {
             let mut missing = lock(&self.events.missing);
@@ -374,22 +376,22 @@ impl StoreHandle {
         register();
         self.events.changed.notify_one();
         // If the event loop has ended, nothing is fetched.
-        answered.await.unwrap_or(false)
+        answer_receiver.await.unwrap_or(false)
     }
 
-    /// Reports that the first bytes of large contents have arrived and can be served.
+    /// Reports that the first bytes of a large file have arrived and can be served.
     pub(super) fn report_started(&self, digest: Digest) {
         lock(&self.events.started).insert(digest);
         self.events.changed.notify_one();
     }
 
-    /// Reports that a user is about to submit tasks with these contents.
+    /// Reports that a user is about to submit tasks that use these files.
     pub(super) fn report_announced(&self, digests: &[Digest], sender: u64) {
         lock(&self.events.announced).extend(digests.iter().map(|digest| (*digest, sender)));
         self.events.changed.notify_one();
     }
 
-    /// Returns the files that users have asked about since the last call.
+    /// Returns the files that users have announced since the last call.
     pub fn take_announced(&self) -> BTreeSet<(Digest, u64)> {
         std::mem::take(&mut lock(&self.events.announced))
     }
@@ -448,14 +450,14 @@ impl StoreHandle {
         let (store, threads) = (Arc::clone(&self.store), Arc::clone(&self.threads));
         let opened = self.threads.open(move || {
             let mut pack = Vec::new();
-            let mut gathered = 0;
+            let mut total_bytes = 0;
             for digest in digests {
                 let file = threads
                     .disk
                     .watch(|| OutgoingFile::open(&store, &threads, digest))?;
-                gathered += file.bytes();
+                total_bytes += file.bytes();
                 pack.push(file);
-                if gathered >= bytes {
+                if total_bytes >= bytes {
                     break;
                 }
             }
@@ -464,12 +466,12 @@ impl StoreHandle {
         Ok(opened.await?.into_inner())
     }
 
-    /// Removes files without waiting, ignoring missing files. Returns `digests` if the queue is
-    /// full.
+    /// Queues the removal of files without waiting. Missing files are ignored. Returns `digests` if
+    /// the queue is full.
     pub fn try_forget(&self, digests: Vec<Digest>) -> Result<(), Vec<Digest>> {
         match self.jobs.try_send(Job::Forget(digests)) {
             Err(mpsc::error::TrySendError::Full(Job::Forget(digests))) => Err(digests),
-            // If the thread has ended, the next request notices it.
+            // Ignore a closed queue, because the next request reports that the thread has exited.
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -480,26 +482,26 @@ impl StoreHandle {
     }
 
     async fn request<T>(&self, job: impl FnOnce(oneshot::Sender<T>) -> Job) -> io::Result<T> {
-        let gone = || io::Error::other("the content store's thread has ended");
-        let (answer, answered) = oneshot::channel();
-        self.jobs.send(job(answer)).await.map_err(|_| gone())?;
-        answered.await.map_err(|_| gone())
+        let thread_exited = || io::Error::other("the content store's thread has ended");
+        let (answer, answer_receiver) = oneshot::channel();
+        self.jobs.send(job(answer)).await.map_err(|_| thread_exited())?;
+        answer_receiver.await.map_err(|_| thread_exited())
     }
 }
 
-/// Runs `work`, which waits for a disk, on a thread for blocking calls.
+/// Runs blocking disk IO on Tokio's blocking thread pool.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // The protected values change in one step, so a poisoned lock is still consistent.
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Another process's claim is ignored if it has not been renewed for this long.
+/// Another process's claim to fetch a file is ignored if it has not been renewed for this long.
 const CLAIM_AGE_MS_MAX: u64 = 15_000;
-/// The capacity of the thread's job queue. A job holds at most one pack of files.
+/// The capacity of the store thread's job queue. A job holds at most one batch of small files.
 const JOBS_MAX: usize = 64;

@@ -1,7 +1,7 @@
-//! The threads on which transfers read and write a store, and the budget of concurrent transfers.
+//! The thread pool for transfers' disk IO, and the limits on concurrent transfers.
 //!
-//! Neither limit depends on the number of peers. When hundreds of results are ready together, most
-//! of them wait at their workers.
+//! Neither the pool size nor the limits grow with the number of peers. When hundreds of results are
+//! ready at once, most of them wait on their workers.
 
 use std::io;
 use std::path::Path;
@@ -14,10 +14,10 @@ use muster_transport::runtime::{DropOn, ThreadPool, limits};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-/// The threads of one store.
+/// One store's IO threads and transfer limits.
 #[derive(Debug)]
 pub struct StoreThreads {
-    /// The store's file system.
+    /// Detects stalls of the store's file system.
     pub disk: Disk,
     pool: ThreadPool,
     finished_jobs: AtomicU64,
@@ -25,7 +25,8 @@ pub struct StoreThreads {
     pub(crate) downloads: Semaphore,
     /// One permit for each stream that sends parts of a large file.
     pub(crate) uploads: Semaphore,
-    /// One permit for each byte of small files that nearby peers are sending into memory.
+    /// The memory budget for small files that are being received from low-latency peers, at one
+    /// permit per byte.
     pub(crate) pack_bytes: Semaphore,
 }
 
@@ -41,7 +42,7 @@ impl StoreThreads {
         }
     }
 
-    /// Runs a few reads or writes. The disk counts as stalled if they take several seconds.
+    /// Runs a short IO operation. The disk counts as stalled if it takes several seconds.
     ///
     /// # Errors
     /// Returns the error of `work`.
@@ -53,7 +54,8 @@ impl StoreThreads {
         self.run_long(move || disk.watch(work)).await?
     }
 
-    /// Runs work whose time depends on the size of a file, such as hashing or syncing it.
+    /// Runs an operation that may legitimately take long, such as hashing or syncing a large file,
+    /// without stall detection.
     pub(crate) async fn run_long<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -63,7 +65,7 @@ impl StoreThreads {
         Ok(result)
     }
 
-    /// Opens files, and tries again while the process has no free descriptor.
+    /// Runs `open` on the pool, retrying while the process is out of file descriptors.
     pub(crate) async fn open<T: Send + 'static>(
         &self,
         open: impl FnOnce() -> Result<T, ContentError> + Clone + Send + 'static,
@@ -77,13 +79,14 @@ impl StoreThreads {
                 Err(ContentError::Disk(error)) if limits::lacks_descriptors(&error) => {
                     limits::note_refusal(&error)
                 }
-                opened => return opened,
+                result => return result,
             }
             sleep(limits::RETRY_PAUSE).await;
         }
     }
 
-    /// Wraps a value with open files, so that these threads close them.
+    /// Wraps a value that holds open files, so that it is dropped on the pool instead of the
+    /// caller's thread.
     pub(crate) fn own<T: Send + 'static>(&self, value: T) -> DropOn<T> {
         self.pool.own(value)
     }
@@ -91,16 +94,16 @@ impl StoreThreads {
     /// Completes when the disk has stalled and no transfer has made progress for [`BUSY_TIMEOUT`].
     pub(crate) async fn wait_for_stall(&self) {
         loop {
-            let before = self.finished_jobs.load(Relaxed);
+            let jobs_before = self.finished_jobs.load(Relaxed);
             sleep(BUSY_TIMEOUT).await;
-            if self.finished_jobs.load(Relaxed) == before && self.disk.is_stalled() {
+            if self.finished_jobs.load(Relaxed) == jobs_before && self.disk.is_stalled() {
                 return;
             }
         }
     }
 }
 
-/// Blocks and repeats `work` while the process has no free descriptor.
+/// Runs `work`, sleeping and retrying while the process is out of file descriptors.
 pub(crate) fn with_descriptors<T>(
     work: impl Fn() -> Result<T, ContentError>,
 ) -> Result<T, ContentError> {

@@ -1,4 +1,5 @@
-//! Reads and writes the bytes of one transfer. Every wait has a timeout, and no length is trusted.
+//! Helpers for reading and writing a transfer's stream. Every wait has a timeout, and lengths sent
+//! by the peer are treated as untrusted.
 
 use std::time::Duration;
 
@@ -23,7 +24,6 @@ pub enum TransferError {
     /// The peer aborted the transfer, for this reason.
     #[error("the peer aborted the transfer: {0}")]
     Refused(RefusalReason),
-    /// The peer violated the protocol of transfers.
     #[error("the peer violated the transfer protocol")]
     Protocol,
 }
@@ -41,7 +41,7 @@ pub enum RefusalReason {
     /// The disk failed or is full.
     #[error("the peer's disk is full or failing")]
     Disk = 3,
-    /// The disk has stalled, or too many transfers are under way. The peer asks again.
+    /// The disk has stalled, or too many transfers are in progress. The requester should retry.
     #[error("the peer's disk is busy or does not answer")]
     Busy = 4,
 }
@@ -50,7 +50,7 @@ impl TransferError {
     /// The response of a peer that is alive but busy. The caller should retry instead of failing.
     pub const BUSY: TransferError = TransferError::Refused(RefusalReason::Busy);
 
-    /// Returns the error for the code with which the peer has reset or stopped a stream.
+    /// Converts the QUIC error code from a reset or stopped stream.
     pub(crate) fn of_code(code: VarInt) -> TransferError {
         let code = code.into_inner();
         [
@@ -60,15 +60,15 @@ impl TransferError {
             RefusalReason::Busy,
         ]
         .into_iter()
-        .find(|refused| *refused as u64 == code)
+        .find(|reason| *reason as u64 == code)
         .map_or(TransferError::ConnectionLost, TransferError::Refused)
     }
 }
 
 /// Aborts a transfer in both directions.
-pub fn refuse(sending: &mut SendStream, receiving: &mut RecvStream, why: RefusalReason) {
-    let code = VarInt::from_u32(why as u32);
-    // This has no effect on a half that has ended.
+pub fn refuse(sending: &mut SendStream, receiving: &mut RecvStream, reason: RefusalReason) {
+    let code = VarInt::from_u32(reason as u32);
+    // Ignore errors, which mean that a direction is already closed.
     sending.reset(code).ok();
     receiving.stop(code).ok();
 }
@@ -108,23 +108,23 @@ pub async fn read_small(
 ) -> Result<Vec<u8>, TransferError> {
     let mut contents = Vec::with_capacity(bytes.min(PREALLOCATED_BYTES_MAX) as usize);
     while (contents.len() as u64) < bytes {
-        let before = contents.len();
-        let left = usize::try_from(bytes - before as u64).unwrap_or(usize::MAX);
-        read_some(stream, rate_limiter.chunk_bytes(left) as u64, &mut contents).await?;
+        let length_before = contents.len();
+        let remaining = usize::try_from(bytes - length_before as u64).unwrap_or(usize::MAX);
+        read_some(stream, rate_limiter.chunk_bytes(remaining) as u64, &mut contents).await?;
         rate_limiter
-            .wait_after_receive(contents.len() - before)
+            .wait_after_receive(contents.len() - length_before)
             .await;
     }
     Ok(contents)
 }
 
-/// Appends between one and `most` bytes from the stream to `contents`.
+/// Appends between one and `bytes_max` bytes from the stream to `contents`.
 pub async fn read_some(
     stream: &mut impl Source,
-    most: u64,
+    bytes_max: u64,
     contents: &mut Vec<u8>,
 ) -> Result<(), TransferError> {
-    match read_more(stream, most, contents).await? {
+    match read_more(stream, bytes_max, contents).await? {
         ReadStatus::Data => Ok(()),
         ReadStatus::Finished => Err(TransferError::ConnectionLost),
     }
@@ -139,16 +139,16 @@ pub enum ReadStatus {
     Finished,
 }
 
-/// Appends up to `most` bytes from the stream to `contents`, unless the stream has ended.
+/// Appends up to `bytes_max` bytes from the stream to `contents`, unless the stream has ended.
 pub async fn read_more(
     stream: &mut impl Source,
-    most: u64,
+    bytes_max: u64,
     contents: &mut Vec<u8>,
 ) -> Result<ReadStatus, TransferError> {
-    with_timeout(STALL_TIMEOUT, stream.read_arrived(most, contents)).await?
+    with_timeout(STALL_TIMEOUT, stream.read_arrived(bytes_max, contents)).await?
 }
 
-/// Fills `bytes`.
+/// Reads exactly enough data to fill `bytes`.
 pub async fn read_exact(stream: &mut impl Source, bytes: &mut [u8]) -> Result<(), TransferError> {
     bytes.copy_from_slice(&read_small(stream, bytes.len() as u64, &RateLimiter::default()).await?);
     Ok(())
@@ -160,9 +160,9 @@ pub async fn write_owned(
     bytes: Vec<u8>,
     rate_limiter: &RateLimiter,
 ) -> Result<(), TransferError> {
-    let mut left = Bytes::from(bytes);
-    while !left.is_empty() {
-        let mut chunk = left.split_to(rate_limiter.chunk_bytes(left.len()));
+    let mut remaining = Bytes::from(bytes);
+    while !remaining.is_empty() {
+        let mut chunk = remaining.split_to(rate_limiter.chunk_bytes(remaining.len()));
         rate_limiter.wait_to_send(chunk.len()).await;
         while !chunk.is_empty() {
             with_timeout(STALL_TIMEOUT, stream.write_some(&mut chunk)).await??;
@@ -189,7 +189,7 @@ pub async fn with_timeout<T>(
         .map_err(|_| TransferError::Stalled)
 }
 
-/// The most memory that is preallocated for a length sent by a peer.
+/// The maximum allocation made in advance for a length sent by a peer.
 const PREALLOCATED_BYTES_MAX: u64 = super::CHUNK_BYTES as u64;
 /// The stream priority of requests, which are short and must not queue behind file data.
 pub(crate) const REQUEST_PRIORITY: i32 = 1;

@@ -1,9 +1,9 @@
 //! Downloads large files from URLs, to keep the traffic off a site's link to the master.
 //!
 //! The user provides a file's URL when submitting. A foreman asks its master for the URL and for
-//! the hashes that verify the file, and then downloads the file with `curl`. Each part is verified
-//! on arrival and can be served before the rest has arrived. If the download is corrupt or slow,
-//! the remaining parts come from the master.
+//! the proofs (the hashes that verify each 16 KiB group of the file), and then downloads the file
+//! with `curl`. Each group is verified on arrival and can be served before the rest has arrived. If
+//! the download is corrupt or slow, the remaining groups come from the master.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -31,15 +31,14 @@ use super::store_handle::{StoreHandle, blocking};
 use super::stream::{self, TransferError};
 use crate::curl::Curl;
 
-/// The URLs of contents that users have given to a master, and the state of a foreman's downloads. If an entry is
-/// forgotten, the contents come from the master.
+/// On a master, the URLs that users have provided. On a foreman, the state of its downloads. Losing
+/// an entry is harmless, because the file can always come from the master.
 #[derive(Debug, Default)]
 pub(super) struct UrlSources {
     known: Mutex<BTreeMap<Digest, SourceUrl>>,
     states: Mutex<BTreeMap<Digest, DownloadState>>,
 }
 
-/// The state of a download.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DownloadState {
     Running,
@@ -61,7 +60,7 @@ impl UrlSources {
     fn begin(&self, digest: Digest) -> Result<DownloadGuard<'_>, DownloadState> {
         let mut states = lock(&self.states);
         match states.get(&digest) {
-            Some(before) => Err(*before),
+            Some(state) => Err(*state),
             None => {
                 remember(&mut states, digest, DownloadState::Running);
                 Ok(DownloadGuard {
@@ -91,20 +90,20 @@ impl Drop for DownloadGuard<'_> {
     }
 }
 
-fn remember<T>(of: &mut BTreeMap<Digest, T>, digest: Digest, value: T) {
-    if of.len() >= URLS_MAX {
-        of.clear();
+fn remember<T>(map: &mut BTreeMap<Digest, T>, digest: Digest, value: T) {
+    if map.len() >= URLS_MAX {
+        map.clear();
     }
-    of.insert(digest, value);
+    map.insert(digest, value);
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // An entry changes in one step, so a poisoned lock is still consistent.
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Downloads the missing parts from the URL that `master` names. Returns `None` if the rest has to come from the
-/// master.
+/// Asks `master` for the file's URL, and downloads the missing parts from there. Returns `None` if
+/// the rest has to come from the master.
 pub(super) fn download<'a>(
     connections: &'a ConnectionPool,
     master: &'a Peer,
@@ -127,8 +126,8 @@ pub(super) fn download<'a>(
         let link = connections.wait_for(master, CONNECTION_TIMEOUT).await?;
         let source_url = match ask_source_url(&link, digest).await {
             Ok(source_url) => source_url?,
-            Err(why) => {
-                tracing::debug!(%why, "the master returned no URL for the contents");
+            Err(cause) => {
+                tracing::debug!(why = %cause, "the master returned no URL for the contents");
                 return None;
             }
         };
@@ -143,30 +142,30 @@ pub(super) fn download<'a>(
             received: 0,
             waited: Duration::ZERO,
         };
-        let stopped = match download.run().await {
+        let failure = match download.run().await {
             Ok(()) => match store.publish(incoming).await {
                 Ok(()) => return Some(FetchResult::Stored),
                 Err(error) => DownloadError::Store(error),
             },
-            Err(broken) => broken,
+            Err(download_error) => download_error,
         };
         let Download {
             source_url,
             received,
             ..
         } = download;
-        match stopped {
+        match failure {
             DownloadError::Store(ContentError::NotProved { .. }) => {
                 tracing::warn!(%source_url, %digest,
                     "the file at a URL does not match its digest; fetching the file from the master"
                 );
             }
-            DownloadError::Store(why) => {
-                tracing::warn!(%why, "cannot store a large file");
+            DownloadError::Store(cause) => {
+                tracing::warn!(why = %cause, "cannot store a large file");
                 return Some(FetchResult::DiskFull);
             }
-            DownloadError::Curl(why) => {
-                tracing::info!(%source_url, %digest, received, %why, "a download from a URL failed; fetching the rest from the master");
+            DownloadError::Curl(cause) => {
+                tracing::info!(%source_url, %digest, received, why = %cause, "a download from a URL failed; fetching the rest from the master");
             }
             DownloadError::Unproved => {
                 tracing::info!(%source_url, %digest, received, "the master returned no proof for the contents of a URL");
@@ -189,7 +188,7 @@ struct Download<'a> {
     connections: &'a ConnectionPool,
     /// The master, which provides the proofs.
     master: &'a Peer,
-    /// The last connection to the master.
+    /// The most recent connection to the master.
     link: Link,
     store: &'a StoreHandle,
     incoming: &'a Arc<IncomingParts>,
@@ -203,7 +202,7 @@ struct Download<'a> {
 enum DownloadError {
     /// The server or the network failed, or is slower than the master would be.
     Curl(io::Error),
-    /// The contents are wrong, or the disk does not accept them.
+    /// The data failed verification or could not be written.
     Store(ContentError),
     /// The master does not provide the proofs.
     Unproved,
@@ -213,18 +212,18 @@ impl Download<'_> {
     /// Downloads the missing parts, and gives up if the master would probably be faster. After an
     /// interruption, `curl` is restarted for the rest.
     async fn run(&mut self) -> Result<(), DownloadError> {
-        let mut left = RESTARTS_MAX;
+        let mut restarts_left = RESTARTS_MAX;
         while let Some(gap) = self.incoming.partial().missing().into_iter().next() {
             let before = self.received;
             match self.download_range(gap).await {
-                Err(DownloadError::Curl(why))
-                    if left > 0
+                Err(DownloadError::Curl(cause))
+                    if restarts_left > 0
                         && self.received > before
-                        && why.kind() != io::ErrorKind::TimedOut =>
+                        && cause.kind() != io::ErrorKind::TimedOut =>
                 {
-                    left -= 1;
+                    restarts_left -= 1;
                 }
-                ended => ended?,
+                result => result?,
             }
         }
         Ok(())
@@ -233,7 +232,7 @@ impl Download<'_> {
     /// Downloads consecutive missing groups.
     async fn download_range(&mut self, gap: Range<u64>) -> Result<(), DownloadError> {
         let tree = self.incoming.partial().tree();
-        let mut server = None;
+        let mut process = None;
         let mut chunk = Vec::new();
         for first in gap.clone().step_by(PROOF_GROUPS_MAX as usize) {
             let section = first..gap.end.min(first + u64::from(PROOF_GROUPS_MAX));
@@ -245,27 +244,27 @@ impl Download<'_> {
                 .own(self.incoming.partial().writer(&[section]));
             while !interleaver.is_done() {
                 if chunk.is_empty() {
-                    let (curl, output) = match server.take() {
-                        Some(server) => server,
+                    let (curl, output) = match process.take() {
+                        Some(process) => process,
                         None => self.start_curl(gap.start).await?,
                     };
                     let output = self.read(output, &mut chunk).await?;
                     if chunk.is_empty() {
-                        let ended = blocking(move || curl.finish()).await;
-                        let short = || io::ErrorKind::UnexpectedEof.into();
-                        return Err(DownloadError::Curl(ended.err().unwrap_or_else(short)));
+                        let result = blocking(move || curl.finish()).await;
+                        let unexpected_eof = || io::ErrorKind::UnexpectedEof.into();
+                        return Err(DownloadError::Curl(result.err().unwrap_or_else(unexpected_eof)));
                     }
-                    server = Some((curl, output));
+                    process = Some((curl, output));
                 }
                 let (stream, used) = interleaver.add(&chunk);
                 chunk.drain(..used);
-                let pushed = self
+                let push_result = self
                     .store
                     .threads()
                     .run(move || Ok((writer.push(&stream), writer)))
                     .await;
                 let written;
-                (written, writer) = pushed.map_err(|error| DownloadError::Store(error.into()))?;
+                (written, writer) = push_result.map_err(|error| DownloadError::Store(error.into()))?;
                 let (written, _) = written.map_err(DownloadError::Store)?;
                 self.incoming
                     .record_received(written, &mut self.is_first, self.store);
@@ -283,28 +282,29 @@ impl Download<'_> {
         curl.map_err(DownloadError::Curl)
     }
 
-    /// Reads the next bytes into `chunk`, which is empty at the end of the output.
+    /// Reads the next bytes from `curl` into `chunk`, leaving it empty at the end of the output.
+    /// Fails if the download is too slow.
     async fn read(
         &mut self,
         mut output: ChildStdout,
         chunk: &mut Vec<u8>,
     ) -> Result<ChildStdout, DownloadError> {
         let rate_limiter = self.link.rate_limiter();
-        let most = rate_limiter.chunk_bytes(CHUNK_BYTES);
-        let begun = Instant::now();
+        let bytes_max = rate_limiter.chunk_bytes(CHUNK_BYTES);
+        let start = Instant::now();
         let read = blocking(move || {
-            let mut chunk = Vec::with_capacity(most);
-            (&mut output).take(most as u64).read_to_end(&mut chunk)?;
+            let mut chunk = Vec::with_capacity(bytes_max);
+            (&mut output).take(bytes_max as u64).read_to_end(&mut chunk)?;
             Ok((output, chunk))
         });
-        let slow = || DownloadError::Curl(io::ErrorKind::TimedOut.into());
-        let read = timeout(SLOW_START, read).await.map_err(|_| slow())?;
+        let too_slow = || DownloadError::Curl(io::ErrorKind::TimedOut.into());
+        let read = timeout(SLOW_START, read).await.map_err(|_| too_slow())?;
         let output;
         (output, *chunk) = read.map_err(DownloadError::Curl)?;
         self.received += chunk.len() as u64;
-        self.waited += begun.elapsed();
+        self.waited += start.elapsed();
         if self.waited > SLOW_START + Duration::from_secs(self.received / BYTES_PER_S_MIN) {
-            return Err(slow());
+            return Err(too_slow());
         }
         rate_limiter.wait_after_receive(chunk.len()).await;
         Ok(output)
@@ -322,11 +322,11 @@ impl Download<'_> {
                 .connections
                 .wait_for(self.master, CONNECTION_TIMEOUT)
                 .await?;
-            let answered = async {
+            let response = async {
                 let (_sending, mut answer) = send_request(&self.link, &request).await?;
                 stream::read_framed(&mut answer, PROOF_BYTES_MAX).await
             };
-            match answered.await {
+            match response.await {
                 Ok(pairs) => return Some(pairs).filter(|pairs| !pairs.is_empty()),
                 Err(TransferError::ConnectionLost | TransferError::Stalled) => {}
                 Err(TransferError::Refused(_) | TransferError::Protocol) => return None,
@@ -338,14 +338,15 @@ impl Download<'_> {
 
 /// The capacity of each map in `UrlSources`. A full map is cleared.
 const URLS_MAX: usize = 10_000;
-/// Bytes written at once.
+/// The maximum size of one read from `curl`.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Slower downloads are abandoned, because a campus has a link of at least 100 Mbit/s.
+/// The minimum download rate. Below it, fetching from the master is probably faster, assuming that
+/// the master's link has at least 100 Mbit/s.
 const BYTES_PER_S_MIN: u64 = 4 << 20;
 /// The grace period before the minimum rate applies, because connections take a while to reach full
 /// speed.
 const SLOW_START: Duration = Duration::from_secs(10);
-/// The number of times that `curl` is started again after an interruption.
+/// The maximum number of times that `curl` is restarted after an interruption.
 const RESTARTS_MAX: u32 = 10;
-/// The number of times that a proof is requested.
+/// The maximum number of attempts to get a proof.
 const PROOF_REQUESTS_MAX: u32 = 5;

@@ -1,4 +1,5 @@
-//! Baselines for transfers: a bare QUIC connection, and TCP with TLS.
+//! Benchmark baselines without any of Muster's file handling: a bare QUIC connection, and TCP with
+//! TLS.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -25,20 +26,20 @@ pub fn measure_quic(
     bytes: u64,
 ) -> Result<Measurement, BenchError> {
     let segments = bytes.div_ceil(SEGMENT_BYTES).max(1);
-    let share = bytes / segments;
-    let far = move |link: Link| async move {
+    let segment_bytes = bytes / segments;
+    let serve_link = move |link: Link| async move {
         let mut streams = Tasks::new();
         while let Ok((mut sending, _)) = link.accept().await {
-            let credit = link.window().send(share);
+            let credit = link.window().send(segment_bytes);
             streams.spawn("bare stream", async move {
                 let chunk = vec![7; CHUNK_BYTES];
-                let mut left = share;
-                while left > 0 {
-                    let length = left.min(chunk.len() as u64) as usize;
+                let mut bytes_left = segment_bytes;
+                while bytes_left > 0 {
+                    let length = bytes_left.min(chunk.len() as u64) as usize;
                     if sending.write_all(&chunk[..length]).await.is_err() {
                         return;
                     }
-                    left -= length as u64;
+                    bytes_left -= length as u64;
                 }
                 sending.finish().ok();
                 sending.stopped().await.ok();
@@ -46,13 +47,13 @@ pub fn measure_quic(
             });
         }
     };
-    measure_between(conditions, bytes, far, async |link, _| {
-        let (sender, mut ended) = tokio::sync::mpsc::channel(1);
+    measure_between(conditions, bytes, serve_link, async |link, _| {
+        let (sender, mut finished_segments) = tokio::sync::mpsc::channel(1);
         let (mut streams, mut requested) = (Tasks::new(), 0);
         for received in 0..segments {
             while requested < segments && (requested == received || link.window().room() > 0) {
                 let (link, credit, sender) =
-                    (link.clone(), link.window().receive(share), sender.clone());
+                    (link.clone(), link.window().receive(segment_bytes), sender.clone());
                 requested += 1;
                 streams.spawn("bare stream", async move {
                     let bytes = receive_segment(&link).await;
@@ -60,7 +61,7 @@ pub fn measure_quic(
                     sender.send(bytes).await.ok();
                 });
             }
-            if ended.recv().await.transpose()? != Some(share) {
+            if finished_segments.recv().await.transpose()? != Some(segment_bytes) {
                 return Err(CloseReason::TimedOut.into());
             }
         }
@@ -70,7 +71,7 @@ pub fn measure_quic(
 
 async fn receive_segment(link: &Link) -> Result<u64, BenchError> {
     let (mut sending, mut receiving) = link.open().await?;
-    // The peer sees a stream when something is written on it.
+    // Send one byte, because a QUIC peer does not see a new stream until data is written to it.
     sending.write_all(b"?").await.map_err(io::Error::from)?;
     sending.finish().ok();
     Ok(tokio::io::copy(&mut receiving, &mut tokio::io::sink()).await?)
@@ -86,16 +87,16 @@ pub fn measure_tls(bytes: u64) -> Result<Measurement, BenchError> {
     let client = tls::client_config(&issue(&authority, Role::Worker)?, LinkKind::Bulk)?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
-    let far = thread::spawn(move || -> Result<(), BenchError> {
+    let server_thread = thread::spawn(move || -> Result<(), BenchError> {
         let (mut socket, _) = listener.accept()?;
         let mut session = ServerConnection::new(Arc::new(server))?;
         let mut stream = Stream::new(&mut session, &mut socket);
         let chunk = vec![7; CHUNK_BYTES];
-        let mut left = bytes;
-        while left > 0 {
-            let length = left.min(chunk.len() as u64) as usize;
+        let mut bytes_left = bytes;
+        while bytes_left > 0 {
+            let length = bytes_left.min(chunk.len() as u64) as usize;
             stream.write_all(&chunk[..length])?;
-            left -= length as u64;
+            bytes_left -= length as u64;
         }
         stream.conn.send_close_notify();
         Ok(stream.flush()?)
@@ -106,17 +107,17 @@ pub fn measure_tls(bytes: u64) -> Result<Measurement, BenchError> {
     let mut stream = Stream::new(&mut session, &mut socket);
     let stopwatch = Stopwatch::start();
     let mut chunk = vec![0; CHUNK_BYTES];
-    let mut left = bytes;
-    while left > 0 {
+    let mut bytes_left = bytes;
+    while bytes_left > 0 {
         match stream.read(&mut chunk)? {
             0 => return Err(CloseReason::TimedOut.into()),
-            length => left -= length as u64,
+            length => bytes_left -= length as u64,
         }
     }
     let elapsed = stopwatch.elapsed();
-    far.join().unwrap_or(Ok(()))?;
+    server_thread.join().unwrap_or(Ok(()))?;
     Ok(elapsed)
 }
 
-/// Bytes written or read at once.
+/// The size of one read or write.
 const CHUNK_BYTES: usize = 256 << 10;

@@ -1,4 +1,5 @@
-//! A UDP proxy that delays, drops and limits datagrams, with a seeded random number generator.
+//! A UDP proxy that simulates a network by delaying, dropping and rate-limiting datagrams. Its
+//! random choices are seeded, so they are reproducible.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +14,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::SIMULATED_HOST;
 
-/// Forwards datagrams between dialers and one address on this host. Stops when dropped.
+/// Forwards datagrams between clients and one target address on this host. Stops when dropped.
 #[derive(Debug)]
 pub struct UdpProxy {
     address: SocketAddr,
@@ -21,14 +22,14 @@ pub struct UdpProxy {
     thread: Option<JoinHandle<()>>,
 }
 
-/// The network conditions, in each direction.
+/// The simulated network conditions. They apply to each direction separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NetworkConditions {
     /// Delay of each datagram.
     pub delay: Span,
     /// The maximum random extra delay, which reorders datagrams.
     pub jitter: Span,
-    /// Datagrams lost out of a thousand.
+    /// The loss rate, in datagrams per thousand.
     pub lost_permille: u32,
     /// The bandwidth limit, if any.
     pub bytes_per_s: Option<u64>,
@@ -61,12 +62,12 @@ impl NetworkConditions {
     };
 }
 
-/// Bytes of delivered datagrams.
+/// The proxy's traffic counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrafficBytes {
-    /// From dialers.
+    /// Bytes delivered from clients to the target.
     pub up: u64,
-    /// To dialers.
+    /// Bytes delivered from the target to clients.
     pub down: u64,
     /// Bytes that were not delivered because the queue was full.
     pub dropped: u64,
@@ -83,7 +84,7 @@ impl UdpProxy {
     /// Starts a proxy for `target`, with perfect conditions. The same seed drops the same datagrams.
     ///
     /// # Errors
-    /// Fails if no socket or no thread is available.
+    /// Fails if the socket or the thread cannot be created.
     pub fn start(target: SocketAddr, seed: u64) -> io::Result<UdpProxy> {
         UdpProxy::start_with(target, seed, NetworkConditions::GOOD)
     }
@@ -91,7 +92,7 @@ impl UdpProxy {
     /// Starts a proxy with these conditions.
     ///
     /// # Errors
-    /// Fails if no socket or no thread is available.
+    /// Fails if the socket or the thread cannot be created.
     pub fn start_with(
         target: SocketAddr,
         seed: u64,
@@ -106,22 +107,22 @@ impl UdpProxy {
     /// Starts a proxy that both ends see at the loopback address `host`.
     ///
     /// # Errors
-    /// Fails if no socket or no thread is available.
+    /// Fails if the socket or the thread cannot be created.
     pub fn start_at(
         host: Ipv4Addr,
         target: SocketAddr,
         seed: u64,
         conditions: NetworkConditions,
     ) -> io::Result<UdpProxy> {
-        let front = socket(host)?;
-        let address = front.local_addr()?;
+        let client_socket = socket(host)?;
+        let address = client_socket.local_addr()?;
         let shared = Arc::new(Mutex::new(ProxyState {
             conditions,
             passed: TrafficBytes::default(),
             is_closed: false,
         }));
         let proxy = ProxyThread {
-            front,
+            front: client_socket,
             target,
             flows: Vec::new(),
             in_flight: BTreeMap::new(),
@@ -132,9 +133,9 @@ impl UdpProxy {
             rng: Rng::new(seed),
             clock: Clock::start(),
         };
-        let seen = Arc::clone(&shared);
+        let thread_state = Arc::clone(&shared);
         let thread = thread::Builder::new().name("relay".to_owned());
-        let thread = thread.spawn(move || proxy.run(&seen))?;
+        let thread = thread.spawn(move || proxy.run(&thread_state))?;
         Ok(UdpProxy {
             address,
             shared,
@@ -142,7 +143,7 @@ impl UdpProxy {
         })
     }
 
-    /// The address to dial.
+    /// Returns the address that clients connect to.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -162,7 +163,7 @@ impl UdpProxy {
         lock(&self.shared).conditions.connectivity = Connectivity::Up;
     }
 
-    /// Traffic so far.
+    /// Returns the traffic forwarded and dropped so far.
     pub fn passed(&self) -> TrafficBytes {
         lock(&self.shared).passed
     }
@@ -172,7 +173,7 @@ impl Drop for UdpProxy {
     fn drop(&mut self) {
         lock(&self.shared).is_closed = true;
         if let Some(thread) = self.thread.take() {
-            // A panic in the proxy has already shown up as lost traffic.
+            // Ignore a panic in the proxy thread, because it has already shown up as lost traffic.
             thread.join().ok();
         }
     }
@@ -187,18 +188,18 @@ struct ProxyThread {
     front: UdpSocket,
     target: SocketAddr,
     flows: Vec<Flow>,
-    /// Datagrams in flight, ordered by the time when they are due and by arrival.
+    /// Delayed datagrams, keyed by delivery time and then by arrival order.
     in_flight: BTreeMap<(Time, u64), InFlight>,
     taken: u64,
     host: Ipv4Addr,
     dropped: u64,
-    /// The time at which each direction is free again.
+    /// For each direction, when the rate-limited link finishes sending its queued datagrams.
     free: [Time; 2],
     rng: Rng,
     clock: Clock,
 }
 
-/// A dialer, and the socket that forwards its datagrams.
+/// A client, and the socket that forwards its datagrams to the target.
 struct Flow {
     dialer: SocketAddr,
     socket: UdpSocket,
@@ -244,7 +245,7 @@ impl ProxyThread {
             due.since(self.clock.now()).min(POLL_INTERVAL)
         });
         let sockets = self.flows.iter().map(|flow| &flow.socket);
-        let mut polled: Vec<PollFd<'_>> = sockets
+        let mut poll_fds: Vec<PollFd<'_>> = sockets
             .chain([&self.front])
             .map(|socket| PollFd::new(socket, PollFlags::IN))
             .collect();
@@ -253,16 +254,16 @@ impl ProxyThread {
             tv_nsec: (timeout.0 * 1_000) as i64,
         };
         // `poll` fails only when interrupted, and the caller's loop retries at once.
-        poll(&mut polled, Some(&limit)).ok();
+        poll(&mut poll_fds, Some(&limit)).ok();
     }
 
     /// Receives a limited number of datagrams from each socket.
     fn take(&mut self, conditions: &NetworkConditions, buffer: &mut [u8]) {
         for _ in 0..BURST {
-            let Ok((length, dialer)) = self.front.recv_from(buffer) else {
+            let Ok((length, client)) = self.front.recv_from(buffer) else {
                 break;
             };
-            if let Some(flow) = self.flow_of(dialer) {
+            if let Some(flow) = self.flow_of(client) {
                 self.schedule(conditions, flow, Direction::Up, &buffer[..length]);
             }
         }
@@ -276,15 +277,15 @@ impl ProxyThread {
         }
     }
 
-    /// Returns the index of a dialer's flow, creating the flow if necessary. Returns `None` if no
-    /// socket is available, which drops the datagram.
-    fn flow_of(&mut self, dialer: SocketAddr) -> Option<usize> {
-        if let Some(known) = self.flows.iter().position(|flow| flow.dialer == dialer) {
-            return Some(known);
+    /// Returns the index of a client's flow, creating the flow if necessary. Returns `None` if no
+    /// socket can be created, which drops the datagram.
+    fn flow_of(&mut self, client: SocketAddr) -> Option<usize> {
+        if let Some(index) = self.flows.iter().position(|flow| flow.dialer == client) {
+            return Some(index);
         }
         let socket = socket(self.host).ok()?;
         socket.connect(self.target).ok()?;
-        self.flows.push(Flow { dialer, socket });
+        self.flows.push(Flow { dialer: client, socket });
         Some(self.flows.len() - 1)
     }
 
@@ -303,18 +304,18 @@ impl ProxyThread {
             return;
         }
         let now = self.clock.now();
-        let mut leaves = now;
+        let mut send_end = now;
         if let Some(bytes_per_s) = conditions.bytes_per_s {
-            let free = &mut self.free[direction as usize];
-            let begins = (*free).max(now);
-            if begins.since(now) > conditions.queue_time {
+            let busy_until = &mut self.free[direction as usize];
+            let send_start = (*busy_until).max(now);
+            if send_start.since(now) > conditions.queue_time {
                 self.dropped += bytes.len() as u64;
                 return;
             }
-            leaves = begins + Span(bytes.len() as u64 * 1_000_000 / bytes_per_s.max(1));
-            *free = leaves;
+            send_end = send_start + Span(bytes.len() as u64 * 1_000_000 / bytes_per_s.max(1));
+            *busy_until = send_end;
         }
-        let due = leaves + conditions.delay + Span(self.rng.below(conditions.jitter.0 + 1));
+        let due = send_end + conditions.delay + Span(self.rng.below(conditions.jitter.0 + 1));
         self.taken += 1;
         let in_flight = InFlight {
             flow,
@@ -331,16 +332,16 @@ impl ProxyThread {
             && first.key().0 <= now
         {
             let in_flight = first.remove();
-            let Flow { dialer, socket } = &self.flows[in_flight.flow];
+            let Flow { dialer: client, socket } = &self.flows[in_flight.flow];
             let bytes = in_flight.bytes.len() as u64;
-            // A datagram that cannot be delivered is lost.
+            // Ignore send errors, which act like packet loss.
             match in_flight.direction {
                 Direction::Up => {
                     socket.send(&in_flight.bytes).ok();
                     passed.up += bytes;
                 }
                 Direction::Down => {
-                    self.front.send_to(&in_flight.bytes, dialer).ok();
+                    self.front.send_to(&in_flight.bytes, client).ok();
                     passed.down += bytes;
                 }
             }
@@ -358,11 +359,11 @@ fn socket(host: Ipv4Addr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// Socket buffers, which hold a burst of either end's whole window if the system grants them.
+/// The requested socket buffer size, enough for a burst of a full flow-control window.
 const BUFFER_BYTES: usize = 4 << 20;
-/// The headers of IPv4 and UDP.
+/// The combined size of the IPv4 and UDP headers.
 const HEADER_BYTES: usize = 28;
 /// The interval at which an idle proxy checks whether it has to stop.
 const POLL_INTERVAL: Span = Span(20_000);
-/// Datagrams received from one socket before the next is read.
+/// The maximum number of datagrams to read from one socket before moving on to the next.
 const BURST: usize = 64;

@@ -1,4 +1,5 @@
-//! Requests the missing parts of a file in segments, with one stream per segment.
+//! Requests the missing parts of a large file in segments. A segment is a set of 16 KiB groups that
+//! is fetched over one stream.
 //!
 //! Segments are requested in order. Over TCP, each transfer thread handles one long segment at a
 //! time. Over QUIC, as many segments are in flight as fit into the connection's window. Each
@@ -28,7 +29,8 @@ use crate::fetch::ReceiveError;
 use crate::store_handle::StoreHandle;
 use crate::stream::{self, ReadStatus, RefusalReason, TransferError};
 
-/// Fetches all missing parts. After a failure it waits for the segments that were requested.
+/// Fetches all missing parts, over TCP if the link prefers it and otherwise over QUIC. After a
+/// failure, still waits for the segments that are in flight.
 pub(super) async fn fetch_all(
     link: &Link,
     store: &StoreHandle,
@@ -66,24 +68,25 @@ enum StreamKind {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SegmentEnd {
     Received,
-    /// The peer does not have the contents.
+    /// The peer does not have the file.
     Absent,
-    /// No TCP stream could be connected, or it has failed or is too slow.
+    /// The TCP stream could not be connected, has failed or is too slow, so QUIC must be used.
     NoTcp,
 }
 
-/// Fetches the missing parts over streams of one kind, until a segment is not received.
+/// Fetches the missing parts over streams of one kind. Stops requesting segments after the first
+/// failure.
 async fn fetch_segments(
     link: &Link,
     target: &Arc<Destination>,
     kind: StreamKind,
 ) -> Result<SegmentEnd, ReceiveError> {
     let mut missing = VecDeque::from(target.incoming.partial.missing());
-    let (sender, mut ended) = mpsc::channel(1);
-    let (mut tasks, mut open, mut result) = (Tasks::new(), 0, Ok(SegmentEnd::Received));
+    let (sender, mut finished_segments) = mpsc::channel(1);
+    let (mut tasks, mut in_flight, mut result) = (Tasks::new(), 0, Ok(SegmentEnd::Received));
     loop {
         while !missing.is_empty()
-            && let Some(link) = choose_link(link, kind, open)
+            && let Some(link) = choose_link(link, kind, in_flight)
         {
             let runtime = match kind {
                 StreamKind::Quic => link.runtime(),
@@ -93,16 +96,16 @@ async fn fetch_segments(
                 Segment::take(&mut missing, link, kind, target),
                 sender.clone(),
             );
-            open += 1;
+            in_flight += 1;
             tasks.spawn_on(&runtime, "segment", async move {
                 sender.send(segment.fetch(kind).await).await.ok();
             });
         }
-        if open == 0 {
+        if in_flight == 0 {
             return result;
         }
-        if let Ok(Some(end)) = timeout(REFILL_INTERVAL, ended.recv()).await {
-            open -= 1;
+        if let Ok(Some(end)) = timeout(REFILL_INTERVAL, finished_segments.recv()).await {
+            in_flight -= 1;
             if end != Ok(SegmentEnd::Received) {
                 missing.clear();
                 result = result.and(end);
@@ -111,21 +114,21 @@ async fn fetch_segments(
     }
 }
 
-/// Chooses a connection for a file's next segment, given `open` segments in flight. Returns `None`
+/// Chooses a connection for a file's next segment, given `in_flight` segments in flight. Returns `None`
 /// if no connection has spare capacity.
-fn choose_link(link: &Link, kind: StreamKind, open: usize) -> Option<Link> {
+fn choose_link(link: &Link, kind: StreamKind, in_flight: usize) -> Option<Link> {
     if kind == StreamKind::Tcp {
-        return (open < transfer_threads()).then(|| link.clone());
+        return (in_flight < transfer_threads()).then(|| link.clone());
     }
     let parallel = link
         .parallel_links()
         .into_iter()
         .max_by_key(|candidate| candidate.window().room());
     let chosen = parallel.unwrap_or_else(|| link.clone());
-    (open < SEGMENTS_MIN || chosen.window().room() > 0).then_some(chosen)
+    (in_flight < SEGMENTS_MIN || chosen.window().room() > 0).then_some(chosen)
 }
 
-/// What the segments of one transfer share.
+/// The partial file that all segments of one transfer write to.
 struct Destination {
     store: StoreHandle,
     incoming: Arc<IncomingParts>,
@@ -135,7 +138,7 @@ struct Destination {
     is_first: AtomicBool,
 }
 
-/// The groups of one request.
+/// One request for part of a file.
 struct Segment {
     groups: Vec<Range<u64>>,
     link: Link,
@@ -157,13 +160,13 @@ impl Segment {
             // The stream window is no bottleneck for a nearby peer, so make fewer, larger requests.
             StreamKind::Quic => 2 * SEGMENT_BYTES,
         };
-        let most = bytes_max / GROUP_BYTES;
+        let groups_max = bytes_max / GROUP_BYTES;
         let (mut groups, mut count) = (Vec::new(), 0);
-        while count < most
+        while count < groups_max
             && groups.len() < PARTS_PER_REQUEST_MAX
             && let Some(range) = missing.pop_front()
         {
-            let end = range.end.min(range.start + most - count);
+            let end = range.end.min(range.start + groups_max - count);
             count += end - range.start;
             groups.push(range.start..end);
             if end < range.end {
@@ -210,8 +213,8 @@ impl Segment {
             ABSENT => return Ok(SegmentEnd::Absent),
             bytes if bytes == tree.bytes => {}
             bytes => {
-                // The peer's file was truncated or overwritten. The refusal makes the peer verify
-                // its copy.
+                // The peer's file was truncated or overwritten. Report wrong contents, which makes
+                // the peer verify its copy.
                 tracing::warn!(digest = %tree.digest, bytes, "the peer reports a different size for the file");
                 return Err(ReceiveError::WrongContents);
             }
@@ -226,24 +229,26 @@ impl Segment {
         loop {
             let (bytes, mut next) = (chunk.len(), Vec::new());
             self.link.rate_limiter().wait_after_receive(bytes).await;
-            // Bytes that arrived before an interruption are valid.
+            // Write the chunk even if the read failed, because the bytes that did arrive are
+            // usable.
             let write = self.target.write(writer, chunk);
-            // The next chunk is decrypted meanwhile. `Err` ends the segment, also after its last write.
-            let is_written = Notify::new();
+            // Read and decrypt the next chunk during the write. The write future returns `Err` to
+            // cancel the read, both on failure and when the segment is complete.
+            let write_done = Notify::new();
             let written = async {
-                let unfinished = write.await;
-                is_written.notify_one();
-                unfinished.map_err(Err)?.ok_or(Ok(SegmentEnd::Received))
+                let open_writer = write.await;
+                write_done.notify_one();
+                open_writer.map_err(Err)?.ok_or(Ok(SegmentEnd::Received))
             };
             let read = async {
                 Ok(match status {
                     Ok(ReadStatus::Data) => {
-                        self.read_during_write(stream, &mut next, &is_written).await
+                        self.read_during_write(stream, &mut next, &write_done).await
                     }
                     end => end,
                 })
             };
-            let (unfinished, next_status) = match tokio::try_join!(written, read) {
+            let (open_writer, next_status) = match tokio::try_join!(written, read) {
                 Ok(both) => both,
                 Err(end) => return end,
             };
@@ -253,16 +258,17 @@ impl Segment {
             if status? == ReadStatus::Finished {
                 return Err(TransferError::ConnectionLost.into());
             }
-            (writer, chunk, status) = (unfinished, next, next_status);
+            (writer, chunk, status) = (open_writer, next, next_status);
         }
     }
 
-    /// Reads a chunk, and extends it while the previous write lasts. A slow disk thus gets fewer, larger writes.
+    /// Reads a chunk, and keeps extending it until the previous write has finished. A slow disk
+    /// thus gets fewer, larger writes.
     async fn read_during_write(
         &self,
         stream: &mut impl Source,
         chunk: &mut Vec<u8>,
-        is_written: &Notify,
+        write_done: &Notify,
     ) -> Result<ReadStatus, TransferError> {
         if self.read_chunk(stream, chunk).await? == ReadStatus::Finished {
             return Ok(ReadStatus::Finished);
@@ -273,13 +279,13 @@ impl Segment {
         };
         tokio::select! {
             biased;
-            () = is_written.notified() => Ok(ReadStatus::Data),
+            () = write_done.notified() => Ok(ReadStatus::Data),
             status = extend => status,
         }
     }
 
-    /// Reads the bytes that arrive within `GATHER_TIME`, so that chunks are small and prompt on a
-    /// slow path and large on a fast path.
+    /// Waits for the first byte, then reads what arrives within `GATHER_TIME`. Chunks are therefore
+    /// small and prompt on a slow network, and large on a fast one.
     async fn read_chunk(
         &self,
         stream: &mut impl Source,
@@ -288,7 +294,8 @@ impl Segment {
         let status = loop {
             let received = self.target.incoming.received_bytes();
             match stream::read_more(stream, 1, chunk).await {
-                // The sender may still be receiving the file itself, and not have this segment yet.
+                // Keep waiting while other segments make progress, because the sender may still be
+                // receiving this segment itself.
                 Err(TransferError::Stalled) if self.target.incoming.received_bytes() > received => {
                 }
                 status => break status?,
@@ -309,12 +316,12 @@ impl Segment {
         chunk: &mut Vec<u8>,
         bytes: usize,
     ) -> Result<ReadStatus, TransferError> {
-        let most = self.link.rate_limiter().chunk_bytes(bytes);
-        chunk.reserve_exact(most.saturating_sub(chunk.len()));
+        let bytes_max = self.link.rate_limiter().chunk_bytes(bytes);
+        chunk.reserve_exact(bytes_max.saturating_sub(chunk.len()));
         let mut status = ReadStatus::Data;
-        while status == ReadStatus::Data && chunk.len() < most {
+        while status == ReadStatus::Data && chunk.len() < bytes_max {
             status = stream
-                .read_arrived((most - chunk.len()) as u64, chunk)
+                .read_arrived((bytes_max - chunk.len()) as u64, chunk)
                 .await?;
         }
         Ok(status)
@@ -329,22 +336,22 @@ impl Destination {
         chunk: Vec<u8>,
     ) -> Result<Option<DropOn<VerifiedWriter>>, ReceiveError> {
         let _permit = self.writers.acquire().await;
-        let contents = Arc::clone(self.store.contents());
+        let content_store = Arc::clone(self.store.contents());
         let push = move || {
             Ok((
                 writer
                     .push(&chunk)
-                    .inspect_err(|error| contents.note_error(error)),
+                    .inspect_err(|error| content_store.note_error(error)),
                 writer,
             ))
         };
-        let (pushed, writer) = self
+        let (push_result, writer) = self
             .store
             .threads()
             .run(push)
             .await
             .map_err(|error| log_disk_error(&error.into()))?;
-        match pushed {
+        match push_result {
             Ok((written, progress)) => {
                 let mut is_first = written > 0 && self.is_first.swap(false, Ordering::Relaxed);
                 self.incoming

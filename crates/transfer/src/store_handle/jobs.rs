@@ -1,4 +1,4 @@
-//! The thread that looks up, stores and removes a store's files, in the order of the requests.
+//! The store thread, which looks up, writes and removes files in request order.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use crate::SMALL_BYTES;
 use crate::parts::IncomingParts;
 use crate::store_threads::with_descriptors;
 
-/// The stores of this host, and the name under which a peer's store would be registered.
+/// Access to the other stores on this host, and the name under which the peer's store would be
+/// registered there.
 type PeerStore = (Arc<HostShare>, String);
 
 #[derive(Debug)]
@@ -32,7 +33,7 @@ pub(super) enum Job {
 pub(super) fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiver<Job>) {
     let (mut batch, mut packs) = (Vec::new(), Vec::new());
     while jobs.blocking_recv_many(&mut batch, JOBS_MAX) > 0 {
-        // A request whose sender has gone needs no answer.
+        // Errors from `answer.send` are ignored below, because the requester may have gone away.
         for job in batch.drain(..) {
             match job {
                 Job::Contains(digests, answer) => {
@@ -55,7 +56,8 @@ pub(super) fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiv
                         )
                         .ok();
                 }
-                // Packs that queued up while the disk was busy share one write.
+                // Defer the write, so that requests that queued up while the disk was busy share
+                // one write.
                 Job::Store(files, answer) => packs.push(Pack { files, answer }),
                 Job::Publish(incoming, answer) => {
                     let published = with_descriptors(|| store.publish(incoming.partial()));
@@ -89,7 +91,8 @@ fn has_or_expects(store: &ContentStore, digest: Digest) -> bool {
 
 fn find_local(store: &ContentStore, peer_store: Option<&PeerStore>, wanted: HashTree) -> bool {
     if wanted.bytes <= SMALL_FILE_BYTES_MAX {
-        // The peer keeps small contents in its segments, so they come over the connection.
+        // Do not look in the peer's store, because it packs files this small into segments, which
+        // only their owner can read.
         return store.may_have(wanted.digest) && store.has_intact(wanted.digest);
     }
     store.has_intact(wanted.digest)
@@ -104,16 +107,16 @@ fn forget(store: &ContentStore, mut digests: Vec<Digest>) {
         store.note_full_disk();
     }
     digests.into_iter().for_each(|digest| remove(store, digest));
-    // After a failure, the daemon's periodic compaction tries again.
+    // Ignore errors, because the daemon's periodic compaction tries again.
     while store.compact(CompactionNeed::Routine).unwrap_or(false) {}
 }
 
 fn remove(store: &ContentStore, digest: Digest) {
-    let removed = store
+    let result = store
         .remove(digest)
         .and_then(|_| store.remove_partial(digest));
-    if let Err(why) = removed {
-        tracing::warn!(%digest, %why, "cannot remove a file from the content store");
+    if let Err(error) = result {
+        tracing::warn!(%digest, why = %error, "cannot remove a file from the content store");
     }
 }
 
@@ -121,7 +124,7 @@ fn store_packs(store: &ContentStore, disk: &Disk, mut packs: Vec<Pack>) {
     let counts = Vec::from_iter(packs.iter().map(|pack| pack.files.len()));
     let files = Vec::from_iter(packs.iter_mut().flat_map(|pack| pack.files.drain(..)));
     let groups = files
-        .chunk_by(|(_, one), (_, next)| one.len().max(next.len()) as u64 <= SMALL_FILE_BYTES_MAX);
+        .chunk_by(|(_, current), (_, next)| current.len().max(next.len()) as u64 <= SMALL_FILE_BYTES_MAX);
     let mut results = groups.flat_map(|group| store_group(store, disk, group));
     for (pack, count) in packs.into_iter().zip(counts) {
         pack.answer
