@@ -8,16 +8,17 @@ use std::process::Command;
 use anyhow::{Context as _, Result, bail};
 use serde_json::Value;
 
-/// Returns the root of the workspace from which cargo started this program.
+/// Returns the workspace root.
 pub fn root() -> PathBuf {
     // Prefer the run-time value: checkouts that share a target directory also share this binary,
     // which another checkout may have compiled.
-    let here = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
-    let here = here.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-    here.ancestors().nth(2).unwrap_or(&here).to_path_buf()
+    let manifest_dir = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
+    let manifest_dir = manifest_dir.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+    manifest_dir.ancestors().nth(2).unwrap_or(&manifest_dir).to_path_buf()
 }
 
-/// Returns a command that runs the cargo which started this program, at the root of the workspace.
+/// Returns a cargo command that runs in the workspace root, using the same cargo that started
+/// xtask.
 pub fn command(arguments: &[&str]) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(cargo);
@@ -26,25 +27,27 @@ pub fn command(arguments: &[&str]) -> Command {
     command
 }
 
-/// Removes from a command's environment the variables by which cargo describes this package.
+/// Removes the `CARGO_PKG_*` and `CARGO_MANIFEST_*` variables that `cargo run` set for xtask from a
+/// command's environment.
 ///
 /// Some build scripts read these variables. When the values change, cargo reruns the scripts and
 /// rebuilds half of the workspace, and then does so again in the next build from a shell.
 pub fn plain(command: &mut Command) {
-    let told = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    let is_package_variable = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     for (name, _) in std::env::vars_os() {
-        if name.to_str().is_some_and(told) {
+        if name.to_str().is_some_and(is_package_variable) {
             command.env_remove(name);
         }
     }
 }
 
-/// Asks cargo for the workspace, its packages and the resolved graph, for the host's platform only.
+/// Returns the output of `cargo metadata` for the host platform.
 ///
-/// Packages for other platforms are left out, so that nothing is downloaded which the build did not need.
+/// Other platforms are filtered out, so that cargo does not download packages that the build does
+/// not need.
 pub fn metadata() -> Result<Value> {
     let host = host()?;
-    let asked = command(&[
+    let result = command(&[
         "metadata",
         "--format-version",
         "1",
@@ -52,14 +55,14 @@ pub fn metadata() -> Result<Value> {
         &host,
     ])
     .output();
-    let answer = asked.context("cargo cannot be started")?;
-    if !answer.status.success() {
+    let output = result.context("cargo cannot be started")?;
+    if !output.status.success() {
         bail!(
             "cargo metadata failed: {}",
-            String::from_utf8_lossy(&answer.stderr).trim()
+            String::from_utf8_lossy(&output.stderr).trim()
         );
     }
-    serde_json::from_slice(&answer.stdout).context("cargo metadata did not answer in JSON")
+    serde_json::from_slice(&output.stdout).context("cargo metadata did not answer in JSON")
 }
 
 /// The paths of the `dev` build artifacts that other programs use.
@@ -69,7 +72,7 @@ pub struct Artifacts {
     pub extension: PathBuf,
 }
 
-/// Returns where `cargo build` puts the program and the extension.
+/// Returns where `cargo build` puts the `muster` binary and the Python extension.
 pub fn artifacts() -> Result<Artifacts> {
     let directory = target()?.join("debug");
     let extension = format!("{DLL_PREFIX}_core{DLL_SUFFIX}");
@@ -79,14 +82,14 @@ pub fn artifacts() -> Result<Artifacts> {
     })
 }
 
-/// Returns where `cargo build --release` puts the program `muster`.
+/// Returns where `cargo build --release` puts the `muster` binary.
 pub fn release_binary() -> Result<PathBuf> {
     Ok(target()?
         .join("release")
         .join(format!("muster{EXE_SUFFIX}")))
 }
 
-/// Returns the directory in which cargo builds.
+/// Returns cargo's target directory.
 pub fn target() -> Result<PathBuf> {
     let metadata = metadata()?;
     let target = metadata["target_directory"].as_str();
@@ -95,7 +98,7 @@ pub fn target() -> Result<PathBuf> {
         .into())
 }
 
-/// Tells whether `cargo-nextest` is installed.
+/// Returns whether `cargo-nextest` is installed.
 pub fn has_nextest() -> bool {
     answers(&["nextest", "--version"])
 }
@@ -104,18 +107,18 @@ pub fn has_nextest() -> bool {
 pub fn answers(arguments: &[&str]) -> bool {
     command(arguments)
         .output()
-        .is_ok_and(|answer| answer.status.success())
+        .is_ok_and(|output| output.status.success())
 }
 
 /// Returns the target triple of this host.
 pub fn host() -> Result<String> {
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| OsString::from("rustc"));
-    let answer = Command::new(rustc)
+    let output = Command::new(rustc)
         .arg("-vV")
         .current_dir(root())
         .output()
         .context("rustc cannot be started")?;
-    let text = String::from_utf8_lossy(&answer.stdout).into_owned();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let host = text
         .lines()
         .find_map(|line| line.strip_prefix("host: "))

@@ -1,4 +1,5 @@
-//! Times steps and comparisons for display. No other module in this package reads a clock.
+//! A stopwatch for timing build steps and benchmarks. No other module in this package reads a
+//! clock.
 
 use std::time::{Duration, Instant};
 

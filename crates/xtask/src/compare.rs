@@ -1,9 +1,13 @@
-//! `cargo xtask compare`: runs the same tasks with a plain loop, Muster and similar systems, and compares the rates.
+//! `cargo xtask compare`: benchmarks the task throughput of Muster, similar systems and a plain
+//! spawn loop.
 //!
-//! Each system runs once in each of three rounds, and the table has the medians, so that other load on the machine affects all of them.
-//! There are two tasks: `/bin/true`, whose time is mostly the start of the C library, and `examples/null-task`, whose time is mostly that of
-//! the system that runs it. Systems that are not installed are skipped with a message. All servers listen on loopback, and are
-//! stopped by their process id. `--files` compares transfers of files: see `files`.
+//! The systems take turns over three rounds, so that other load on the machine affects them
+//! equally, and the table shows the medians. Two programs serve as tasks: `/bin/true`, which spends
+//! most of its time initialising the C library, and `examples/null-task`, which is so small that
+//! the scheduler's overhead dominates.
+//!
+//! Systems that are not installed are skipped with a message. All servers listen on loopback, and
+//! are stopped by PID. `--files` benchmarks file transfers instead; see `files`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,7 +30,7 @@ mod work_queue;
 
 const ROUNDS: usize = 3;
 
-/// The tasks and the environment of all systems.
+/// The benchmark parameters, which are the same for all systems.
 struct Workload {
     tasks: u64,
     workers: u64,
@@ -100,7 +104,7 @@ impl System {
     }
 }
 
-/// One line of the table: a system, a task, and the rate of each round.
+/// One table row: a system, a task program, and the rate measured in each round.
 struct Entry {
     system: System,
     program: PathBuf,
@@ -131,7 +135,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
                 entries.push((system, PathBuf::from("(none)")))
             }
             Ok(()) => entries.extend(programs.iter().map(|program| (system, program.clone()))),
-            Err(why) => skipped(system, &why),
+            Err(error) => skipped(system, &error),
         }
     }
     let entry = |(system, program)| Entry {
@@ -148,8 +152,8 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
                     entry.rates.push(rate);
                     true
                 }
-                Err(why) => {
-                    skipped(entry.system, &why);
+                Err(error) => {
+                    skipped(entry.system, &error);
                     false
                 }
             },
@@ -159,10 +163,10 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Measures the Python packages, which print the result.
+/// Runs the Python benchmark, which prints its own results.
 fn python(options: &[&str]) -> Result<ExitCode> {
-    let built = cargo::command(&["build", "--release", "--package", "muster"]).status()?;
-    if !built.success() {
+    let status = cargo::command(&["build", "--release", "--package", "muster"]).status()?;
+    if !status.success() {
         bail!("muster cannot be built");
     }
     if crate::python::compare(&cargo::release_binary()?, options)? {
@@ -183,22 +187,22 @@ fn scratch(muster: &Path) -> Result<PathBuf> {
     Ok(scratch)
 }
 
-fn skipped(system: System, why: &anyhow::Error) {
-    eprintln!("skipped {}: {why:#}", system.name());
+fn skipped(system: System, error: &anyhow::Error) {
+    eprintln!("skipped {}: {error:#}", system.name());
 }
 
 /// Returns the programs to run: `/bin/true`, and the static null task if it builds on this machine.
 fn programs(workload: &Workload) -> Vec<PathBuf> {
     let mut programs = vec![PathBuf::from("/bin/true")];
     match null_task(workload) {
-        Ok(null) => programs.push(null),
-        Err(why) => eprintln!("skipped the static task: {why:#}"),
+        Ok(null_program) => programs.push(null_program),
+        Err(error) => eprintln!("skipped the static task: {error:#}"),
     }
     programs
 }
 
 fn null_task(workload: &Workload) -> Result<PathBuf> {
-    let null = workload.scratch.join("null");
+    let null_program = workload.scratch.join("null");
     let source = cargo::root().join("examples/null-task/null.rs");
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     let mut command = Command::new(rustc);
@@ -214,51 +218,52 @@ fn null_task(workload: &Workload) -> Result<PathBuf> {
     ]);
     command
         .args(["-C", "link-args=-nostartfiles -nostdlib -static", "-o"])
-        .arg(&null)
+        .arg(&null_program)
         .arg(source);
     succeed(&mut command)?;
-    Ok(null)
+    Ok(null_program)
 }
 
-/// Runs a command silently.
+/// Runs a command and discards its output. Fails unless it exits successfully.
 fn succeed(command: &mut Command) -> Result<()> {
     output_of(command).map(drop)
 }
 
-/// Runs a command without input, and returns what it prints. The error has the last line of its standard error.
+/// Runs a command and returns its standard output. On failure, the error includes the last line of
+/// its standard error.
 fn output_of(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let answer = command
+    let output = command
         .stdin(Stdio::null())
         .output()
         .with_context(|| format!("{name} cannot be started"))?;
-    if answer.status.success() {
-        return Ok(String::from_utf8_lossy(&answer.stdout).into_owned());
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&answer.stderr).into_owned();
-    let last = said
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    let last_line = stderr
         .lines()
         .rfind(|line| !line.trim().is_empty())
         .unwrap_or("no message");
-    bail!("{name} failed ({}): {last}", answer.status)
+    bail!("{name} failed ({}): {last_line}", output.status)
 }
 
-/// Calls `one` for each number in `0..count`, on `threads` threads.
-fn in_parallel(threads: usize, count: u64, one: impl Fn(u64) -> Result<()> + Sync) -> Result<()> {
+/// Calls `run_one` for each number in `0..count`, on `threads` threads.
+fn in_parallel(threads: usize, count: u64, run_one: impl Fn(u64) -> Result<()> + Sync) -> Result<()> {
     let next = AtomicU64::new(0);
-    let some = || -> Result<()> {
+    let run_until_done = || -> Result<()> {
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
             if number >= count {
                 return Ok(());
             }
-            one(number)?;
+            run_one(number)?;
         }
     };
     thread::scope(|scope| {
-        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(some)).collect();
-        let mut ended = threads.into_iter().map(|thread| thread.join());
-        ended.try_for_each(|end| end.unwrap_or_else(|_| Err(anyhow!("a thread panicked"))))
+        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(run_until_done)).collect();
+        let mut results = threads.into_iter().map(|thread| thread.join());
+        results.try_for_each(|result| result.unwrap_or_else(|_| Err(anyhow!("a thread panicked"))))
     })
 }
 

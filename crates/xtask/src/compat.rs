@@ -1,5 +1,5 @@
-//! `cargo xtask compat REVISION`: builds an earlier release from git's history, and checks the
-//! working tree against it. `tests/compat/README.md` says what is checked.
+//! `cargo xtask compat REVISION`: builds an earlier release from git history, and checks that the
+//! working tree is compatible with it. `tests/compat/README.md` lists the checks.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::steps::{EarlyEnd, StepRunner};
 
 /// Builds both versions, and runs the checks.
 pub fn run(revision: &str) -> Result<ExitCode> {
-    let found = git(&[
+    let rev_parse = git(&[
         "rev-parse",
         "--verify",
         "--quiet",
@@ -21,10 +21,10 @@ pub fn run(revision: &str) -> Result<ExitCode> {
     .output()
     .context("git cannot be started")?;
     ensure!(
-        found.status.success(),
+        rev_parse.status.success(),
         "git does not know {revision}; a shallow clone needs `git fetch --unshallow`."
     );
-    let commit = String::from_utf8(found.stdout)?.trim().to_owned();
+    let commit = String::from_utf8(rev_parse.stdout)?.trim().to_owned();
     let sources = cargo::target()?.join("compat").join(&commit);
     fs::create_dir_all(&sources)?;
     let mut steps = StepRunner::default();
@@ -46,14 +46,14 @@ fn run_steps(steps: &mut StepRunner, commit: &str, sources: &Path) -> Result<(),
             .arg(&archive)
             .current_dir(sources),
     )?;
-    let mut old = cargo::command(&[
+    let mut old_build = cargo::command(&[
         "build",
         "--locked",
         "--package=muster",
         "--target-dir=target",
     ]);
-    old.args(QUICK_BUILD.map(|setting| format!("--config=profile.dev.{setting}")));
-    steps.run("build the release", old.current_dir(sources))?;
+    old_build.args(QUICK_BUILD.map(|setting| format!("--config=profile.dev.{setting}")));
+    steps.run("build the release", old_build.current_dir(sources))?;
     steps.run("build the working tree", &mut cargo::command(&["build"]))?;
     let mut check = Command::new("python3");
     check

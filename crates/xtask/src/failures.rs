@@ -1,4 +1,4 @@
-//! Lists what has failed in a run, with the command that repeats each failure.
+//! Lists the failed steps and tests of an xtask run, each with a command that reproduces it.
 
 use std::env;
 use std::fs::OpenOptions;
@@ -10,20 +10,20 @@ use anyhow::{Context as _, Result};
 
 use crate::cargo;
 
-/// Names the file in which `.ci/run` collects the failures of all its stages. Each line has a name
-/// and a command, separated by a tab.
+/// The environment variable that names the file in which `.ci/run` collects failures from all its
+/// stages. Each line has a name and a command, separated by a tab.
 const LOG_VARIABLE: &str = "XTASK_FAILURE_LOG";
 
 /// A step or a test that has failed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Failure {
     pub name: String,
-    /// The shell command that repeats the step or test, in the root of the workspace.
+    /// The shell command that reruns the step or test from the workspace root.
     pub command: String,
 }
 
 impl Failure {
-    /// Returns the failure of a step that has run `command`.
+    /// Describes a failed step that ran `command`.
     pub fn of_step(name: &str, command: &Command) -> Failure {
         let root = cargo::root();
         let relative = |path: &Path| {
@@ -31,27 +31,28 @@ impl Failure {
             path.display().to_string()
         };
         let directory = command.get_current_dir().filter(|path| *path != root);
-        let mut words = Vec::from_iter(directory.map(|path| format!("--chdir={}", relative(path))));
+        let mut args = Vec::from_iter(directory.map(|path| format!("--chdir={}", relative(path))));
         for (variable, value) in command.get_envs() {
-            // The interpreter of a virtual environment finds its packages without these variables.
+            // Omit `PATH` and `VIRTUAL_ENV`, because a virtual environment's interpreter finds its
+            // packages without them.
             if let Some(value) = value
                 && variable != "PATH"
                 && variable != "VIRTUAL_ENV"
             {
-                words.push(format!("{}={}", variable.display(), value.display()));
+                args.push(format!("{}={}", variable.display(), value.display()));
             }
         }
-        if !words.is_empty() {
-            words.insert(0, "env".to_owned());
+        if !args.is_empty() {
+            args.insert(0, "env".to_owned());
         }
         let program = Path::new(command.get_program());
-        words.push(if program.ends_with("cargo") {
+        args.push(if program.ends_with("cargo") {
             "cargo".to_owned()
         } else {
             program.display().to_string()
         });
-        words.extend(command.get_args().map(|word| word.display().to_string()));
-        Failure::new(name, words.iter().map(String::as_str))
+        args.extend(command.get_args().map(|arg| arg.display().to_string()));
+        Failure::new(name, args.iter().map(String::as_str))
     }
 
     /// Returns a failure that is reproduced by rerunning the current `cargo xtask` command.
@@ -64,15 +65,16 @@ impl Failure {
         Failure::new(name, ["cargo", "xtask"].iter().chain(arguments).copied())
     }
 
-    fn new<'a>(name: &str, words: impl IntoIterator<Item = &'a str>) -> Failure {
+    fn new<'a>(name: &str, args: impl IntoIterator<Item = &'a str>) -> Failure {
         Failure {
             name: name.replace(['\t', '\n'], " "),
-            command: shlex::try_join(words).expect("arguments contain no NUL"),
+            command: shlex::try_join(args).expect("arguments contain no NUL"),
         }
     }
 }
 
-/// Finds the failed tests in the report of nextest or `cargo test`, which ran with `selection`.
+/// Extracts the failed tests from nextest or `cargo test` output. `selection` holds the arguments
+/// that selected the tests.
 pub fn find_rust_tests(selection: &[&str], report: &[String]) -> Vec<Failure> {
     let is_summary = |line: &String| line.trim_start().starts_with("Summary [");
     let names: Vec<&str> = match report.iter().rposition(is_summary) {
@@ -85,7 +87,7 @@ pub fn find_rust_tests(selection: &[&str], report: &[String]) -> Vec<Failure> {
             .filter_map(|line| line.strip_prefix("---- ")?.strip_suffix(" stdout ----"))
             .collect(),
     };
-    let options = selection.split(|word| *word == "--").next();
+    let options = selection.split(|arg| *arg == "--").next();
     let options = options.unwrap_or_default();
     let failure = |name| {
         let arguments = [&["rust-tests"], options, &["--", "--exact", name]].concat();
@@ -94,17 +96,18 @@ pub fn find_rust_tests(selection: &[&str], report: &[String]) -> Vec<Failure> {
     names.into_iter().map(failure).collect()
 }
 
-/// Returns the test's name in a line such as `FAIL [ 0.1s] (3/9) muster-node::driver links::closes`.
+/// Extracts the test name from a line such as `FAIL [ 0.1s] (3/9) muster-node::driver
+/// links::closes`.
 fn parse_nextest_failure(line: &str) -> Option<&str> {
     let (status, rest) = line.trim().split_once(" [")?;
     let is_failure = ["FAIL", "TIMEOUT", "SIG", "ABORT", "XFAIL"]
         .iter()
-        .any(|word| status.starts_with(word));
+        .any(|prefix| status.starts_with(prefix));
     let name = rest.split_once("s] ")?.1.rsplit(' ').next()?;
     is_failure.then_some(name)
 }
 
-/// Finds the failed tests, and the files that cannot be imported, in the report of pytest.
+/// Extracts the failed tests and import errors from pytest's output.
 pub fn find_python_tests(report: &[String]) -> Vec<Failure> {
     let summary = report
         .iter()
@@ -113,7 +116,8 @@ pub fn find_python_tests(report: &[String]) -> Vec<Failure> {
         let entry = line
             .strip_prefix("FAILED ")
             .or(line.strip_prefix("ERROR "))?;
-        // The message follows " - ", which may also occur in the parameters of the test.
+        // Cut off the message, which follows " - ". That separator may also occur inside a test's
+        // `[parameters]`.
         let mut name = entry.split(" - ").next()?;
         if name.contains('[') {
             name = entry.find("] - ").map_or(entry, |end| &entry[..=end]);
@@ -123,7 +127,7 @@ pub fn find_python_tests(report: &[String]) -> Vec<Failure> {
     summary.filter_map(failure).collect()
 }
 
-/// Prints the failures, and passes them on to `.ci/run` if that has started this process.
+/// Prints the failures. Under `.ci/run`, also appends them to its failure log.
 pub fn report(failures: &[Failure]) -> Result<()> {
     println!("\nfailures, and the commands that repeat them:");
     for Failure { name, command } in failures {
@@ -156,10 +160,10 @@ mod tests {
                      ---- crashes stdout ----\n---- hangs stdout ----";
 
         for report in [nextest, cargo] {
-            let found = find_rust_tests(&["--workspace", "--", "--skip", "b"], &lines(report));
+            let failures = find_rust_tests(&["--workspace", "--", "--skip", "b"], &lines(report));
 
             assert_eq!(
-                commands(found),
+                commands(failures),
                 ["a::fails", "crashes", "hangs"]
                     .map(|name| format!("cargo xtask rust-tests --workspace -- --exact {name}"))
             );
@@ -186,12 +190,12 @@ mod tests {
             .env("FLAGS", "-D 'warnings'")
             .current_dir(cargo::root().join("crates"));
 
-        let mut repeated = Command::new("sh");
-        repeated
+        let mut rerun = Command::new("sh");
+        rerun
             .args(["-c", &Failure::of_step("step", &step).command])
             .current_dir(cargo::root());
 
-        assert_eq!(repeated.output().unwrap(), step.output().unwrap());
+        assert_eq!(rerun.output().unwrap(), step.output().unwrap());
     }
 
     fn lines(text: &str) -> Vec<String> {

@@ -1,5 +1,5 @@
-//! Checks that need a kernel of their own. `cargo xtask guest` tests cgroup v2 and `muster service`
-//! under systemd, and `cargo xtask soak nfs` tests NFS with a quota.
+//! Runs the checks that need a separate kernel. `cargo xtask guest` tests cgroup v2 and `muster
+//! service` under systemd, and `cargo xtask soak nfs` tests NFS with a quota.
 
 use std::env;
 use std::path::PathBuf;
@@ -9,13 +9,14 @@ use anyhow::{Result, ensure};
 
 use crate::{cargo, steps};
 
-/// Builds the program unless `MUSTER_BIN` names one, and runs the checks of `tests/NAME` with it.
+/// Runs `tests/NAME/run` with the binary in `MUSTER_BIN`, or with a fresh release build if that is
+/// unset.
 pub fn run(name: &str) -> Result<ExitCode> {
-    let program = if let Some(given) = env::var_os("MUSTER_BIN") {
-        PathBuf::from(given)
+    let program = if let Some(path) = env::var_os("MUSTER_BIN") {
+        PathBuf::from(path)
     } else {
-        let built = cargo::command(&["build", "--release", "--bin", "muster"]).status()?;
-        ensure!(built.success(), "the program does not build");
+        let status = cargo::command(&["build", "--release", "--bin", "muster"]).status()?;
+        ensure!(status.success(), "the program does not build");
         cargo::target()?.join("release/muster")
     };
     let mut script = Command::new(cargo::root().join(format!("tests/{name}/run")));

@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: the checks that read the sources without running them, quickest first.
+//! `cargo xtask lint`: runs the static checks, quickest first.
 
 use std::process::ExitCode;
 
@@ -8,7 +8,7 @@ use crate::python::Environment;
 use crate::steps::{EarlyEnd, StepRunner};
 use crate::{cargo, suite};
 
-/// The Python linters, and NumPy for the types of the examples.
+/// The Python linters, plus NumPy, which is needed to type-check the examples.
 const PYTHON_PACKAGES: [&str; 3] = ["mypy", "numpy", "ruff"];
 
 /// Runs rustfmt, `tidy`, ruff, mypy and Clippy, and lists the checks that have failed.

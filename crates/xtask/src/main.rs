@@ -50,9 +50,9 @@ usage: cargo xtask test            all tests except the slow ones
        cargo xtask compare --files [--tasks N] [--shared-mib N] [--own-kib N] [--sites N] [--workers N]";
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let ended = match words.as_slice() {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let result = match args.as_slice() {
         ["lint"] => lint::run(),
         ["tidy"] => tidy::run(),
         ["test", names @ ..] => suite::run(names),
@@ -80,30 +80,30 @@ fn main() -> ExitCode {
         ["soak", "folding"] => soak::run_folding(),
         ["soak", options @ ..] => soak::run(options),
         ["compare", options @ ..] => compare::run(options),
-        ["fuzz", words @ ..] => fuzz::run(words),
+        ["fuzz", args @ ..] => fuzz::run(args),
         ["release" | "package", processors @ ..] => python::release(processors),
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(2);
         }
     };
-    match ended {
+    match result {
         Ok(code) => code,
-        Err(why) => {
-            eprintln!("xtask: {why:#}");
+        Err(error) => {
+            eprintln!("xtask: {error:#}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// Parses `--name value` options with positive integer values. `known` lists the names with their
-/// defaults, and sets the order of the result.
-fn numbers<const N: usize>(options: &[&str], known: [(&str, u64); N]) -> anyhow::Result<[u64; N]> {
-    let mut values = known.map(|(_, default)| default);
+/// Parses `--name value` options with positive integer values. `defaults` lists the option names with
+/// their default values. The values are returned in the same order.
+fn numbers<const N: usize>(options: &[&str], defaults: [(&str, u64); N]) -> anyhow::Result<[u64; N]> {
+    let mut values = defaults.map(|(_, default)| default);
     for pair in options.chunks(2) {
-        let place = known.iter().position(|(name, _)| *name == pair[0]);
-        match (place, pair.get(1).map(|value| value.parse())) {
-            (Some(place), Some(Ok(value))) if value > 0 => values[place] = value,
+        let index = defaults.iter().position(|(name, _)| *name == pair[0]);
+        match (index, pair.get(1).map(|value| value.parse())) {
+            (Some(index), Some(Ok(value))) if value > 0 => values[index] = value,
             (Some(_), _) => anyhow::bail!("{} wants a whole number above zero\n{USAGE}", pair[0]),
             (None, _) => anyhow::bail!("{} is not an option here\n{USAGE}", pair[0]),
         }
@@ -123,15 +123,15 @@ mod tests {
 
     #[test]
     fn invalid_options_are_rejected() {
-        for bad in [
+        for invalid_options in [
             &["--rounds"][..],
             &["--rounds", "0"],
             &["--rounds", "few"],
             &["--sleep", "3"],
         ] {
             assert!(
-                numbers(bad, [("--rounds", 20)]).is_err(),
-                "{bad:?} was taken"
+                numbers(invalid_options, [("--rounds", 20)]).is_err(),
+                "{invalid_options:?} was taken"
             );
         }
     }

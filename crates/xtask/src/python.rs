@@ -17,19 +17,19 @@ use crate::{cargo, failures};
 /// The Python packages, relative to the workspace root.
 const PACKAGES: [&str; 2] = ["./crates/python", "./crates/python/compat"];
 
-/// Tests that run in one call of pytest.
+/// A set of tests that runs in one pytest invocation.
 pub struct Suite {
-    /// The name in the summary.
+    /// The name shown in the summary.
     name: &'static str,
-    /// The directory or file of the tests.
+    /// The directory or file that contains the tests.
     pub path: &'static str,
-    /// The Rust package that `cargo xtask test CRATE` runs these tests for.
+    /// The Rust package for which `cargo xtask test CRATE` runs this suite.
     pub package: Option<&'static str>,
-    /// The number of pytest workers; with 0, pytest runs the tests itself.
+    /// The number of parallel pytest workers. With 0, the tests run in the main process.
     processes: &'static str,
 }
 
-/// The tests of the Python packages, of the C libraries, of Slurm's commands, and of the system.
+/// The pytest suites: Python packages, C libraries, Slurm-compatible commands, and system tests.
 pub const SUITES: [Suite; 4] = [
     Suite {
         name: "python",
@@ -91,7 +91,7 @@ pub fn test_suites(
     Ok(summaries.join("\n"))
 }
 
-/// Runs the tests that pytest's arguments select.
+/// Runs pytest with the arguments in `selection`.
 pub fn test_selection(
     steps: &mut StepRunner,
     runner: &Runner,
@@ -102,7 +102,7 @@ pub fn test_selection(
     run_pytest(steps, "pytest", &environment, runner, selection)
 }
 
-/// Runs the campaign Folding@Work on real batch systems.
+/// Runs the Folding@Work example workload on real batch systems.
 pub fn run_folding(steps: &mut StepRunner, runner: &Runner) -> Result<(), EarlyEnd> {
     let environment = install_dependencies("test", &["crates/python/tests/test_folding.py"])?;
     install_muster(steps, runner, &environment)?;
@@ -114,7 +114,7 @@ pub fn run_folding(steps: &mut StepRunner, runner: &Runner) -> Result<(), EarlyE
     )
 }
 
-/// Installs workflow systems and the plug-ins for them, and runs workflows.
+/// Installs third-party workflow systems with Muster's plug-ins, and runs the integration tests.
 pub fn test_integrations(
     steps: &mut StepRunner,
     runner: &Runner,
@@ -131,7 +131,7 @@ pub fn test_integrations(
     run_pytest(steps, "integrations", &environment, runner, &arguments)
 }
 
-/// Opens the environment `name`, and installs the packages from PyPI that `tests` need.
+/// Opens the virtual environment `name`, and installs the PyPI packages that `tests` need.
 fn install_dependencies(name: &str, tests: &[&str]) -> Result<Environment> {
     println!("== pip: dependencies");
     let environment = Environment::open(name)?;
@@ -143,7 +143,7 @@ fn install_dependencies(name: &str, tests: &[&str]) -> Result<Environment> {
     Ok(environment)
 }
 
-/// Installs Muster's packages, with the program and the extension that Cargo has built.
+/// Installs Muster's Python packages, reusing the binary and the extension that Cargo has built.
 fn install_muster(
     steps: &mut StepRunner,
     runner: &Runner,
@@ -169,7 +169,7 @@ fn run_pytest(
     pytest
         .args(["-m", "pytest", "-q", "--rootdir=.", "--color=no"])
         .arg("--continue-on-collection-errors")
-        // The user who runs the tests may be unable to write to the workspace.
+        // Disable the cache, because the test user may be unable to write to the workspace.
         .args(["-p", "no:cacheprovider"])
         .args(["-p", "skip_log", "-o"])
         .arg(format!("pythonpath=\"{}\"", plugins.display()))
@@ -184,22 +184,22 @@ fn run_pytest(
     Ok(summary(name, &lines))
 }
 
-/// Returns the line in which pytest sums up its run.
+/// Returns pytest's summary line, prefixed with `name`.
 fn summary(name: &str, lines: &[String]) -> String {
-    let last = lines.iter().rev().find(|line| !line.trim().is_empty());
+    let last_line = lines.iter().rev().find(|line| !line.trim().is_empty());
     format!(
         "{name}: {}",
-        last.map_or("pytest printed nothing", |line| line.trim())
+        last_line.map_or("pytest printed nothing", |line| line.trim())
     )
 }
 
-/// Builds and tests archives and wheels for the CPU architectures in `processors`, or for the
+/// Builds and tests archives and wheels for the CPU architectures in `architectures`, or for the
 /// host's architecture if the list is empty.
-pub fn release(processors: &[&str]) -> Result<ExitCode> {
+pub fn release(architectures: &[&str]) -> Result<ExitCode> {
     let mut command = Command::new("python3");
     command
         .arg(cargo::root().join(PACKAGES[0]).join("build/release.py"))
-        .args(processors);
+        .args(architectures);
     cargo::plain(&mut command);
     let status = command.status().context("python3 cannot be started")?;
     Ok(exit_code(status))
@@ -209,18 +209,18 @@ pub fn release(processors: &[&str]) -> Result<ExitCode> {
 /// installed. pip builds the extension as it would for a user.
 pub fn compare(muster: &Path, options: &[&str]) -> Result<bool> {
     let environment = Environment::open("compare")?;
-    let installed = environment
+    let install_status = environment
         .pip_install()
         .args(PACKAGES)
         .env("MUSTER_BIN", muster)
         .status()?;
-    if !installed.success() {
+    if !install_status.success() {
         bail!("the Python packages cannot be installed");
     }
-    for other in ["distributed", "parsl"] {
-        let got = environment.pip_install().arg(other).status()?;
-        if !got.success() {
-            eprintln!("{other} cannot be installed, and is left out.");
+    for package in ["distributed", "parsl"] {
+        let install_result = environment.pip_install().arg(package).status()?;
+        if !install_result.success() {
+            eprintln!("{package} cannot be installed, and is left out.");
         }
     }
     let script = cargo::root().join(PACKAGES[0]).join("bench/compare.py");

@@ -1,8 +1,9 @@
-//! Starts each test program as the right user, and collects the cases that it skips.
+//! Runs test programs without root privileges where possible, and collects the test cases that they
+//! skip.
 //!
-//! Cargo and nextest start test binaries through `xtask run-test`, their target runner. pytest is
-//! started through it too. Under root it runs the program as an unprivileged user. Then it repeats,
-//! as root, the tests that called `muster_testkit::require_root`.
+//! Cargo and nextest use `xtask run-test` as their target runner, and pytest is started through it
+//! too. When started by root, it runs the test program as an unprivileged user. It then reruns, as
+//! root, the tests that called `muster_testkit::require_root`.
 
 use std::env;
 use std::fs::{self, OpenOptions};
@@ -25,20 +26,22 @@ pub mod unprivileged;
 /// The subcommand that runs one test program.
 pub const SUBCOMMAND: &str = "run-test";
 
-/// The setup that all test programs of one command share.
+/// The setup shared by all test programs in one xtask invocation.
 pub struct Runner {
-    /// The program and the extension under test.
+    /// The `muster` binary and the Python extension under test.
     pub artifacts: Artifacts,
-    /// Holds the skip log and a copy of this program, because a build replaces the original.
+    /// Holds the skip log and a copy of the xtask binary. The copy is needed because a build may
+    /// replace the original.
     directory: TempDir,
     /// The target triple of this host.
     host: String,
-    /// Set if tests run as another user.
+    /// The toolchain paths for the unprivileged user. `None` if tests run as the current user.
     toolchains: Option<Toolchains>,
 }
 
 impl Runner {
-    /// Prepares a run. Records a skip if root cannot run tests as another user on this host.
+    /// Creates the runner. If root cannot switch to an unprivileged user on this host, records that
+    /// as a skip.
     pub fn new() -> Result<Self> {
         let mut runner = Self {
             artifacts: cargo::artifacts()?,
@@ -52,9 +55,9 @@ impl Runner {
             let toolchains = Toolchains::find()?;
             match unprivileged::probe(&toolchains) {
                 Ok(()) => runner.toolchains = Some(toolchains),
-                Err(why) => {
-                    eprintln!("xtask: the tests run as root: {why:#}");
-                    runner.record_skip("all tests", "as an unprivileged user", &why)?;
+                Err(error) => {
+                    eprintln!("xtask: the tests run as root: {error:#}");
+                    runner.record_skip("all tests", "as an unprivileged user", &error)?;
                 }
             }
         }
@@ -63,11 +66,12 @@ impl Runner {
 
     /// Returns a cargo command that starts its test binaries through the runner.
     pub fn cargo(&self, arguments: &[&str]) -> Command {
-        // A JSON array of strings is also valid TOML.
-        let words = serde_json::json!([self.program().to_string_lossy(), SUBCOMMAND]);
+        // Format the runner command as a JSON array, which is also valid TOML.
+        let runner_command = serde_json::json!([self.program().to_string_lossy(), SUBCOMMAND]);
         let mut command = cargo::command(arguments);
-        // A runner for the target triple takes precedence over that of `.cargo/config.toml`.
-        command.args(["--config", &format!("target.{}.runner={words}", self.host)]);
+        // Set the runner for the exact target triple, so that it overrides the runner in
+        // `.cargo/config.toml`.
+        command.args(["--config", &format!("target.{}.runner={runner_command}", self.host)]);
         self.set_variables(&mut command);
         command
     }
@@ -91,7 +95,7 @@ impl Runner {
         Ok(writeln!(log, "skipped\t{tests}\t{case}\t{reason}")?)
     }
 
-    /// Prints the skipped cases. Returns the cases that must not be skipped.
+    /// Prints the skipped cases. Returns the skips that the policy does not allow.
     pub fn report_skips(&self) -> Result<Vec<String>> {
         let log = SkipLog::parse(&fs::read_to_string(self.log())?)?;
         let report = log.report(&skips::SkipPolicy::from_environment()?);
@@ -124,13 +128,15 @@ pub fn run_test(program: &str, arguments: &[&str]) -> Result<ExitCode> {
     let package = env::var("CARGO_PKG_NAME").unwrap_or_default();
     let new_command = || {
         let mut command = Command::new(program);
-        // Without nextest the tests of a binary share a process. Tests that fork or measure their
-        // own process must run alone. Tests of real processes mostly wait.
+        // Without nextest, a binary's tests share one process. Run them one at a time, because some
+        // fork or measure their own process. The end-to-end tests mostly wait, so they run in
+        // parallel.
         let threads = if package == PROCESS_TESTS { "8" } else { "1" };
         command.env("RUST_TEST_THREADS", threads);
         command
     };
-    // The tests of this package run cargo, which needs the files of the user who builds.
+    // Do not switch users for xtask's own tests, because they run cargo, which needs the building
+    // user's files.
     let toolchains = Toolchains::inherited().filter(|_| package != env!("CARGO_PKG_NAME"));
     let status = match toolchains {
         Some(toolchains) => run_as_both_users(&toolchains, new_command, arguments, log.as_ref())?,
@@ -150,12 +156,12 @@ fn run_as_both_users(
     shared_log: &Path,
 ) -> Result<ExitStatus> {
     let account = unprivileged::Account::create()?;
-    let own_log = account.create_file("skips")?;
+    let user_log = account.create_file("skips")?;
     let mut command = new_command();
-    command.args(arguments).env(skips::LOG_VARIABLE, &own_log);
+    command.args(arguments).env(skips::LOG_VARIABLE, &user_log);
     let status = account.run(&mut command, toolchains)?;
 
-    let lines = fs::read_to_string(own_log)?;
+    let lines = fs::read_to_string(user_log)?;
     let mut shared_log = OpenOptions::new().append(true).open(shared_log)?;
     shared_log.write_all(lines.as_bytes())?;
     let tests = SkipLog::parse(&lines)?.tests_needing_root;
@@ -165,12 +171,12 @@ fn run_as_both_users(
     eprintln!("Again as root:");
     // Redirect to stderr, because the summary would count these tests twice if their results
     // appeared on stdout again.
-    let as_root = new_command()
+    let root_status = new_command()
         .arg("--exact")
         .args(tests)
         .stdout(io::stderr())
         .status()?;
-    Ok(if status.success() { as_root } else { status })
+    Ok(if status.success() { root_status } else { status })
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Lists the skipped test cases, and decides whether they fail the run.
 //!
 //! `muster_testkit` and the pytest plug-in `tests/pytest/skip_log.py` append to one log. A line has
-//! four tab-separated fields: event, test, case and reason. The events are `skipped`, `needs-root`,
-//! `needs-user` and `ran`.
+//! four tab-separated fields: event, test, case and reason. The events are `skipped`, `ran`,
+//! `needs-root` and `needs-user` (the case needs an unprivileged user).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, fs};
@@ -11,25 +11,25 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::cargo;
 
-/// The variable with the path of the log.
+/// The environment variable that holds the log's path.
 pub const LOG_VARIABLE: &str = "MUSTER_SKIP_LOG";
-/// The list of the cases that the continuous integration may skip.
+/// The file that lists the cases that may be skipped in CI.
 const ALLOWED_FILE: &str = ".config/allowed-skips.txt";
 
-/// The contents of a log.
+/// A parsed skip log.
 #[derive(Default)]
 pub struct SkipLog {
-    /// The reason for each skipped case, by its name: `TEST` or `TEST (CASE)`.
+    /// The reason for each skipped case, keyed by `TEST` or `TEST (CASE)`.
     reasons: BTreeMap<String, String>,
     /// The tests that asked for root.
     pub tests_needing_root: BTreeSet<String>,
 }
 
-/// The skips that a run accepts.
+/// Which skips are allowed.
 pub enum SkipPolicy {
-    /// Any skip, on a developer's machine.
+    /// All skips are allowed, as on a developer's machine.
     Any,
-    /// Only skips with these names, in continuous integration.
+    /// Only the named skips are allowed, as in CI.
     Listed(BTreeSet<String>),
 }
 
@@ -42,7 +42,8 @@ pub struct SkipReport {
 }
 
 impl SkipLog {
-    /// Reads a log. A case that needs a certain user is not skipped if it also ran as that user.
+    /// Parses a log. A case that needs a particular user does not count as skipped if the log shows
+    /// that it also ran.
     pub fn parse(text: &str) -> Result<Self> {
         let mut log = Self::default();
         let (mut wrong_user, mut ran) = (BTreeMap::new(), BTreeSet::new());
@@ -81,8 +82,8 @@ impl SkipLog {
     pub fn report(&self, policy: &SkipPolicy) -> SkipReport {
         let mut text = format!("skipped test cases: {}\n", self.reasons.len());
         for (name, reason) in &self.reasons {
-            let mark = if policy.accepts(name) { "SKIP" } else { "FAIL" };
-            text += &format!("  {mark} {name}: {reason}\n");
+            let label = if policy.accepts(name) { "SKIP" } else { "FAIL" };
+            text += &format!("  {label} {name}: {reason}\n");
         }
         let rejected = Vec::from_iter(
             self.reasons
@@ -100,7 +101,7 @@ impl SkipLog {
 }
 
 impl SkipPolicy {
-    /// Returns the policy that the variable `CI` selects.
+    /// Returns the allowlist policy if `CI=true`, and `Any` otherwise.
     pub fn from_environment() -> Result<Self> {
         if !env::var("CI").is_ok_and(|value| value == "true") {
             return Ok(Self::Any);
@@ -152,15 +153,15 @@ mod tests {
     fn the_list_allows_exactly_the_cases_that_it_names() {
         let policy =
             SkipPolicy::parse("# A comment.\n\na (one) # Why.\nb.py::t[x] # Why.").unwrap();
-        for (line, wanted) in [
+        for (line, is_allowed) in [
             ("skipped\ta\tone\twhy", true),
             ("skipped\tb.py::t[x]\t\twhy", true),
             ("skipped\ta\ttwo\twhy", false),
             ("needs-root\tc\tone\twhy", false),
         ] {
             let report = SkipLog::parse(line).unwrap().report(&policy);
-            assert_eq!(report.rejected.is_empty(), wanted, "{line}");
-            assert_eq!(report.text.contains("FAIL"), !wanted, "{line}");
+            assert_eq!(report.rejected.is_empty(), is_allowed, "{line}");
+            assert_eq!(report.text.contains("FAIL"), !is_allowed, "{line}");
         }
     }
 

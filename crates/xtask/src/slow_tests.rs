@@ -14,7 +14,7 @@ pub enum TestSelection {
 }
 
 impl TestSelection {
-    /// Returns the last arguments of `cargo test` or of nextest.
+    /// Returns the filter arguments to append to `cargo test` or nextest.
     pub fn rust_arguments(self) -> Vec<&'static str> {
         let slow = entries().filter(|entry| !entry.contains(".py"));
         match self {
@@ -43,8 +43,8 @@ impl TestSelection {
     }
 }
 
-/// Returns the option of pytest that leaves out a file or a test. An ignored file is not even
-/// imported, so its packages need not be installed.
+/// Returns the pytest option that excludes `name`. Whole files use `--ignore`, so that they are not
+/// imported and their dependencies need not be installed.
 fn exclusion_option(name: &str) -> &'static str {
     if name.ends_with(".py") {
         "--ignore"
@@ -79,9 +79,9 @@ mod tests {
         );
 
         for entry in entries() {
-            let uses = quick.windows(2).filter(|pair| pair[1] == entry);
+            let occurrences = quick.windows(2).filter(|pair| pair[1] == entry);
             assert!(
-                uses.map(|pair| pair[0])
+                occurrences.map(|pair| pair[0])
                     .all(|option| option.starts_with("--")),
                 "{entry}"
             );

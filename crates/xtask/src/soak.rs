@@ -1,5 +1,6 @@
-//! `cargo xtask soak`: runs the simulator with many seeds, and then repeats the process tests with
-//! long faults.
+//! `cargo xtask soak`: long-running tests. By default, it runs the simulator with many seeds, and
+//! then repeats the end-to-end tests with longer fault injection. Subcommands run individual
+//! scenarios.
 
 use std::process::{Command, ExitCode};
 
@@ -15,55 +16,57 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
     let [seeds, rounds] = numbers(options, [("--seeds", 20_000), ("--rounds", 20)])?;
     let runner = Runner::new()?;
     let mut steps = StepRunner::default();
-    let ended = run_steps(&mut steps, &runner, seeds, rounds);
+    let result = run_steps(&mut steps, &runner, seeds, rounds);
     let summary =
         format!("soaked: {seeds} seeds and {rounds} rounds of process tests without a failure");
-    suite::finish(steps, &runner, ended.map(|()| summary))
+    suite::finish(steps, &runner, result.map(|()| summary))
 }
 
-/// Runs one process test with `MUSTER_SOAK` set to `name`, which selects its long version. Root
-/// privileges are kept, because `tests/src/year.rs` runs each host as a different user.
+/// Runs one end-to-end test with `MUSTER_SOAK` set to `name`, which selects the test's long
+/// version. Root privileges are kept, because `tests/src/year.rs` runs each host as a different
+/// user.
 pub fn run_test(name: &'static str, test: &str, summary: &str) -> Result<ExitCode> {
     let runner = Runner::new()?;
     let mut steps = StepRunner::default();
     let mut command = cargo::command(&["test", "--workspace", "--lib", test, "--", "--nocapture"]);
     runner.set_variables(command.env("MUSTER_SOAK", name));
-    let ended = suite::build_binary(&mut steps).and_then(|()| steps.run(name, &mut command));
-    suite::finish(steps, &runner, ended.map(|()| summary.to_owned()))
+    let result = suite::build_binary(&mut steps).and_then(|()| steps.run(name, &mut command));
+    suite::finish(steps, &runner, result.map(|()| summary.to_owned()))
 }
 
-/// Runs 500 sequences of each client-side model test: resumes, waits and retries, keys and studies.
+/// Runs 500 random operation sequences in each model-based client test. These tests cover resuming,
+/// waiting, retrying, task keys and studies.
 pub fn run_models() -> Result<ExitCode> {
     let runner = Runner::new()?;
     let mut steps = StepRunner::default();
     let mut command = cargo::command(&["test", "--workspace", "--lib", "_model::u2_"]);
     runner.set_variables(command.env("MUSTER_SOAK", "resume"));
-    let keys = [
+    let pytest_arguments = [
         "crates/python/tests/test_keys_model.py",
         "crates/python/tests/test_reruns_model.py",
         "--sequences=500",
     ];
-    let ended = suite::build_artifacts(&mut steps)
+    let result = suite::build_artifacts(&mut steps)
         .and_then(|()| steps.run("resume", &mut command))
-        .and_then(|()| python::test_selection(&mut steps, &runner, &keys));
-    suite::finish(steps, &runner, ended)
+        .and_then(|()| python::test_selection(&mut steps, &runner, &pytest_arguments));
+    suite::finish(steps, &runner, result)
 }
 
-/// Runs Folding@Work on real batch systems, with faults. Needs root to start the batch systems and
-/// to run each host as a different user.
+/// Runs the Folding@Work example workload on real batch systems, with injected faults. Needs root
+/// to start the batch systems and to run each host as a different user.
 pub fn run_folding() -> Result<ExitCode> {
     let runner = Runner::new()?;
     let mut steps = StepRunner::default();
-    let ended =
+    let result =
         suite::build_artifacts(&mut steps).and_then(|()| python::run_folding(&mut steps, &runner));
     suite::finish(
         steps,
         &runner,
-        ended.map(|()| "both campaigns are right".to_owned()),
+        result.map(|()| "both campaigns are right".to_owned()),
     )
 }
 
-/// Runs the unattended campaign of `tests/network/unattended.py` with a release build.
+/// Runs the long multi-site scenario in `tests/network/unattended.py` with a release build.
 pub fn run_campaign(options: &[&str]) -> Result<ExitCode> {
     let [seed] = numbers(options, [("--seed", 1)])?;
     let (runner, mut steps) = (Runner::new()?, StepRunner::default());
@@ -72,7 +75,7 @@ pub fn run_campaign(options: &[&str]) -> Result<ExitCode> {
         .args(["--mount", "python3", "-B", "tests/network/unattended.py"])
         .arg(cargo::release_binary()?)
         .arg(seed.to_string());
-    let ended = steps
+    let result = steps
         .run(
             "build: release",
             &mut cargo::command(&["build", "--release"]),
@@ -81,7 +84,7 @@ pub fn run_campaign(options: &[&str]) -> Result<ExitCode> {
     suite::finish(
         steps,
         &runner,
-        ended.map(|()| "every output is right".to_owned()),
+        result.map(|()| "every output is right".to_owned()),
     )
 }
 
@@ -92,8 +95,8 @@ fn run_steps(
     rounds: u64,
 ) -> Result<(), EarlyEnd> {
     suite::build_binary(steps)?;
-    for (profile, part) in PROFILES {
-        run_chaos(steps, profile, seeds / part)?;
+    for (profile, divisor) in PROFILES {
+        run_chaos(steps, profile, seeds / divisor)?;
     }
     // This script installs batch systems, so it needs root on a dedicated host.
     steps.run(
@@ -108,8 +111,9 @@ fn run_steps(
     Ok(())
 }
 
-/// Runs the simulator's chaos tests with `seeds` seeds of a profile, in an optimised build. With
-/// enough seeds, the `default` profile must also cover each allowed pair of features on one task.
+/// Runs the simulator's random fault injection with `seeds` seeds of a fault profile, in an
+/// optimised build. With enough seeds, also checks that the `default` profile has exercised every
+/// allowed pair of task features.
 fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), EarlyEnd> {
     let mut command = cargo::command(&["run", "--profile", suite::OPTIMISED_PROFILE]);
     command.args(["--package", suite::SIMULATOR, "--example", "chaos", "--"]);
@@ -120,8 +124,8 @@ fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), Ea
     steps.run(&format!("chaos: {profile}"), &mut command)
 }
 
-/// The chaos profiles, each with a divisor for the number of seeds. The divisor is 10 if `default`
-/// already includes the profile's faults, and 100 if a seed costs a hundred times as much.
+/// The fault profiles, each with a divisor for the number of seeds. The divisor is 10 if `default`
+/// already includes the profile's faults, and 100 if a seed takes a hundred times as long.
 const PROFILES: [(&str, u64); 11] = [
     ("default", 1),
     ("pairs", 10),

@@ -1,4 +1,4 @@
-//! Runs one program after another, shows how long each took, and collects the failures.
+//! Runs a sequence of commands (steps), times them, and collects their failures.
 
 use std::io::{BufRead as _, BufReader, Read};
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
@@ -16,17 +16,17 @@ pub struct StepRunner {
     failures: Vec<Failure>,
 }
 
-/// The reason why a run of steps ended early.
+/// Why a sequence of steps stopped early.
 pub enum EarlyEnd {
-    /// A step has failed, and the runner has recorded that.
+    /// A step failed. The failure is already recorded in the `StepRunner`.
     Failed,
-    /// A step could not be prepared.
+    /// An error occurred while setting up a step.
     Broken(anyhow::Error),
 }
 
 impl From<anyhow::Error> for EarlyEnd {
-    fn from(why: anyhow::Error) -> Self {
-        Self::Broken(why)
+    fn from(error: anyhow::Error) -> Self {
+        Self::Broken(error)
     }
 }
 
@@ -53,8 +53,8 @@ impl StepRunner {
         self.continue_after(result);
     }
 
-    /// Runs tests, and returns the lines of their report as well as showing them. If the step
-    /// fails, `find_failures` picks the failed tests from the report.
+    /// Runs tests, printing their report and returning its lines. If the step fails,
+    /// `find_failures` extracts the failed tests from the report.
     pub fn run_tests(
         &mut self,
         name: &str,
@@ -88,7 +88,8 @@ impl StepRunner {
         Err(EarlyEnd::Failed)
     }
 
-    /// Lets the run continue whatever the `result` of some steps is. An error still fails the run.
+    /// Records any error in `result`, so that the caller can continue with other steps. The run
+    /// still fails at the end.
     pub fn continue_after<T>(&mut self, result: Result<T, EarlyEnd>) -> Option<T> {
         if let Err(EarlyEnd::Broken(error)) = &result {
             self.add_failure(Failure::of_this_command(&format!("{error:#}")));
@@ -96,12 +97,12 @@ impl StepRunner {
         result.ok()
     }
 
-    /// Records a failure for the list at the end.
+    /// Records a failure for the final report.
     pub fn add_failure(&mut self, failure: Failure) {
         self.failures.push(failure);
     }
 
-    /// Lists the failures, including that of the last `result`, and returns the run's exit code.
+    /// Prints all failures, including any error in `result`, and returns the run's exit code.
     pub fn finish(mut self, result: Result<(), EarlyEnd>) -> Result<ExitCode> {
         self.continue_after(result);
         if self.failures.is_empty() {
@@ -114,21 +115,21 @@ impl StepRunner {
     /// Prints the wall time of each step, and the total.
     pub fn print_times(&self) {
         println!("\nwall time:");
-        for (name, took) in &self.times {
-            println!("  {:>7.1} s  {name}", took.as_secs_f64());
+        for (name, elapsed) in &self.times {
+            println!("  {:>7.1} s  {name}", elapsed.as_secs_f64());
         }
-        let all: Duration = self.times.iter().map(|(_, took)| *took).sum();
-        println!("  {:>7.1} s  all steps", all.as_secs_f64());
+        let total: Duration = self.times.iter().map(|(_, elapsed)| *elapsed).sum();
+        println!("  {:>7.1} s  all steps", total.as_secs_f64());
     }
 
     /// Announces and times a step. Returns whether the step has succeeded.
     fn timed(&mut self, name: &str, run: impl FnOnce() -> Result<ExitStatus>) -> bool {
         println!("== {name}");
-        let watch = Stopwatch::start();
+        let stopwatch = Stopwatch::start();
         let status = run();
-        let took = watch.elapsed();
-        println!("== {name}: {:.1} s", took.as_secs_f64());
-        self.times.push((name.to_owned(), took));
+        let elapsed = stopwatch.elapsed();
+        println!("== {name}: {:.1} s", elapsed.as_secs_f64());
+        self.times.push((name.to_owned(), elapsed));
         let reason = match status {
             Ok(status) if status.success() => return true,
             Ok(status) => status.to_string(),

@@ -1,8 +1,8 @@
 //! `cargo xtask test`: the quick tests, the slow tests, or the tests of one crate.
 //!
 //! A single `dev` build of the workspace produces the tests, the `muster` executable and the Python
-//! extension. Tests with real processes find the executable through `MUSTER_BIN`, and pip packages
-//! the extension without rebuilding it.
+//! extension. End-to-end tests find the executable through `MUSTER_BIN`, and pip packages the
+//! extension without rebuilding it.
 
 use std::process::{Command, ExitCode};
 
@@ -16,13 +16,13 @@ use crate::slow_tests::TestSelection;
 use crate::steps::{EarlyEnd, ReportStream, StepRunner};
 use crate::tidy::dependencies::PackageGraph;
 
-/// The package of the tests of real processes.
+/// The package with the end-to-end tests.
 pub const PROCESS_TESTS: &str = "muster-tests";
-/// The smoke tests that run after the tests of any crate in the binary. They run tasks on each
-/// federation topology, and take seconds.
+/// A filter for the end-to-end smoke tests, which run after testing any crate that is linked into
+/// `muster`. They run tasks on each federation topology, and take seconds.
 const QUICK_PROCESS_TESTS: &str = "topologies::";
-/// The package of the Python extension, which has no Rust tests. Selecting it along with another
-/// package enables the same dependency features as a workspace build, which avoids a rebuild.
+/// The Python extension's package, which has no Rust tests. Selecting it along with another package
+/// enables the same dependency features as a workspace build, which avoids a rebuild.
 pub const EXTENSION: &str = "muster-python";
 /// The package whose slow tests are CPU-bound, and therefore run in [`OPTIMISED_PROFILE`].
 pub const SIMULATOR: &str = "muster-sim";
@@ -40,11 +40,12 @@ pub fn run(names: &[&str]) -> Result<ExitCode> {
     }
 }
 
-/// Runs the Rust tests that cargo's options and names of tests select.
+/// Runs the Rust tests chosen by `selection`, a list of cargo options and test name filters.
 pub fn run_rust_tests(selection: &[&str]) -> Result<ExitCode> {
     run_steps(|steps, runner| {
         let mut selection = selection.to_vec();
-        // Only the simulator uses the optimised profile, and its tests start no program.
+        // Skip building `muster` for the optimised profile. Only the simulator's tests use that
+        // profile, and they do not run the binary.
         if !selection.contains(&OPTIMISED_PROFILE) {
             build_binary(steps)?;
             if !selection.contains(&"--workspace") && !selection.contains(&EXTENSION) {
@@ -55,7 +56,7 @@ pub fn run_rust_tests(selection: &[&str]) -> Result<ExitCode> {
     })
 }
 
-/// Runs the Python tests that pytest's arguments select.
+/// Runs pytest with the arguments in `selection`.
 pub fn run_pytest(selection: &[&str]) -> Result<ExitCode> {
     run_steps(|steps, runner| {
         build_artifacts(steps)?;
@@ -63,7 +64,7 @@ pub fn run_pytest(selection: &[&str]) -> Result<ExitCode> {
     })
 }
 
-/// Runs the tests with workflow systems from PyPI.
+/// Runs the integration tests for third-party workflow systems.
 pub fn run_integrations(options: &[&str]) -> Result<ExitCode> {
     run_steps(|steps, runner| {
         build_artifacts(steps)?;
@@ -76,47 +77,47 @@ fn run_steps(
 ) -> Result<ExitCode> {
     let runner = Runner::new()?;
     let mut steps = StepRunner::default();
-    let ended = run(&mut steps, &runner);
-    finish(steps, &runner, ended)
+    let result = run(&mut steps, &runner);
+    finish(steps, &runner, result)
 }
 
-/// Prints the times of the steps, the skipped cases, the summary and the failures. Returns the exit
-/// code.
+/// Prints the step timings, skipped cases, summary and failures. Returns the exit code.
 pub fn finish(
     mut steps: StepRunner,
     runner: &Runner,
-    ended: Result<String, EarlyEnd>,
+    result: Result<String, EarlyEnd>,
 ) -> Result<ExitCode> {
     steps.print_times();
     for case in runner.report_skips()? {
         steps.add_failure(Failure::of_this_command(&format!("skipped: {case}")));
     }
-    steps.finish(ended.map(|summary| println!("\n{summary}")))
+    steps.finish(result.map(|summary| println!("\n{summary}")))
 }
 
-/// The duration of the fault injection tests.
+/// How long the fault injection tests run.
 #[derive(Clone, Copy)]
 pub enum Faults {
-    /// Seconds each.
+    /// A few seconds per test.
     Short,
-    /// Minutes each.
+    /// A few minutes per test.
     Long,
 }
 
-/// Builds the program `muster` as tests use it.
+/// Builds the `muster` binary that the tests run.
 pub fn build_binary(steps: &mut StepRunner) -> Result<(), EarlyEnd> {
-    // `--examples` selects nothing. It makes cargo resolve features as in a build with tests.
-    let words = ["build", "--workspace", "--bin", "muster", "--examples"];
-    steps.run("build: muster", &mut cargo::command(&words))
+    // `--examples` is only there to make cargo resolve features as it does for a test build.
+    let args = ["build", "--workspace", "--bin", "muster", "--examples"];
+    steps.run("build: muster", &mut cargo::command(&args))
 }
 
-/// Builds the program, the extension for Python and the C libraries.
+/// Builds the `muster` binary, the Python extension and the C libraries.
 pub fn build_artifacts(steps: &mut StepRunner) -> Result<(), EarlyEnd> {
-    let words = ["build", "--workspace", "--lib", "--bins", "--examples"];
-    steps.run("build", &mut cargo::command(&words))
+    let args = ["build", "--workspace", "--lib", "--bins", "--examples"];
+    steps.run("build", &mut cargo::command(&args))
 }
 
-/// Runs the tests that `selection` (cargo's options and names of tests) selects, and returns one line that sums them up.
+/// Runs the tests chosen by `selection` (cargo options and test name filters), and returns a
+/// summary.
 pub fn run_tests(
     steps: &mut StepRunner,
     selection: &[&str],
@@ -157,8 +158,8 @@ fn test_slowly(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyE
     let options = ["--exclude", SIMULATOR];
     let summary = test_workspace(steps, runner, &options, TestSelection::Slow);
     let summary = steps.continue_after(summary).unwrap_or_default();
-    let words = ["test", "--workspace", "--doc", "--quiet", "--no-fail-fast"];
-    steps.check("doc tests", &mut cargo::command(&words));
+    let args = ["test", "--workspace", "--doc", "--quiet", "--no-fail-fast"];
+    steps.check("doc tests", &mut cargo::command(&args));
     let mut doc = cargo::command(&["doc", "--workspace", "--no-deps", "--keep-going"]);
     steps.check("cargo doc", doc.env("RUSTDOCFLAGS", "-D warnings"));
     let mut book = Command::new("mdbook");
@@ -172,10 +173,10 @@ fn test_workspace(
     cargo_options: &[&str],
     selection: TestSelection,
 ) -> Result<String, EarlyEnd> {
-    let words = ["build", "--workspace", "--lib", "--bins", "--tests"];
-    steps.run("build", cargo::command(&words).arg("--keep-going"))?;
-    let words = [&["--workspace"], cargo_options, &selection.rust_arguments()].concat();
-    let rust = run_tests(steps, &words, runner, Faults::Short);
+    let args = ["build", "--workspace", "--lib", "--bins", "--tests"];
+    steps.run("build", cargo::command(&args).arg("--keep-going"))?;
+    let args = [&["--workspace"], cargo_options, &selection.rust_arguments()].concat();
+    let rust = run_tests(steps, &args, runner, Faults::Short);
     let rust = steps.continue_after(rust).unwrap_or_default();
     let python = python::test_suites(steps, runner, &python::SUITES, selection)?;
     Ok(format!("{python}\n{rust}"))
@@ -202,13 +203,13 @@ fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<Str
     let package = graph.member(name).with_context(|| {
         format!("{name} is no crate of this workspace: name one as in `ls crates`, or `tests`")
     })?;
-    let is_in_program = graph.links("muster", package);
+    let is_linked_into_muster = graph.links("muster", package);
     let mut summaries = Vec::new();
     if package == SIMULATOR {
         summaries.push(test_simulator(steps, runner, TestSelection::All)?);
     } else if package != EXTENSION {
-        if !is_in_program {
-            // The tests of real processes and of the libraries start the program.
+        if !is_linked_into_muster {
+            // Build `muster` first, because the end-to-end and library tests run it.
             build_binary(steps)?;
         }
         let selection = ["--package", package, "--package", EXTENSION];
@@ -223,7 +224,7 @@ fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<Str
             &[suite],
             TestSelection::All,
         )?);
-    } else if is_in_program {
+    } else if is_linked_into_muster {
         build_binary(steps)?;
         let selection = [
             "--package",
@@ -240,13 +241,13 @@ fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<Str
 /// Fails with advice if Python is not installed.
 pub fn require_python() -> Result<()> {
     let python = Command::new("python3").arg("--version").output();
-    if !python.is_ok_and(|answer| answer.status.success()) {
+    if !python.is_ok_and(|output| output.status.success()) {
         bail!("python3 is missing: install Python 3, and add it to PATH.");
     }
     Ok(())
 }
 
-/// Finds the line in which nextest sums up its run.
+/// Returns nextest's summary line.
 fn nextest_summary(lines: &[String]) -> String {
     let summary = lines
         .iter()
@@ -258,14 +259,14 @@ fn nextest_summary(lines: &[String]) -> String {
     )
 }
 
-/// Returns the result lines of all test binaries under plain `cargo test`, and their sum.
+/// Returns each test binary's result line from plain `cargo test` output, followed by the totals.
 fn harness_summary(lines: &[String]) -> String {
     let results: Vec<&str> = lines
         .iter()
         .map(String::as_str)
         .filter(|line| line.starts_with("test result: "))
         .collect();
-    let count = |what: &str| -> u64 { results.iter().filter_map(|line| counted(line, what)).sum() };
+    let count = |label: &str| -> u64 { results.iter().filter_map(|line| counted(line, label)).sum() };
     let (passed, failed, ignored) = (count("passed"), count("failed"), count("ignored"));
     let run = passed + failed;
     let binaries = results.len();
@@ -275,13 +276,13 @@ fn harness_summary(lines: &[String]) -> String {
     )
 }
 
-fn counted(line: &str, what: &str) -> Option<u64> {
+fn counted(line: &str, label: &str) -> Option<u64> {
     let words: Vec<&str> = line
         .split([' ', ';', '.'])
         .filter(|word| !word.is_empty())
         .collect();
-    let place = words.iter().position(|word| *word == what)?;
-    words.get(place.checked_sub(1)?)?.parse().ok()
+    let index = words.iter().position(|word| *word == label)?;
+    words.get(index.checked_sub(1)?)?.parse().ok()
 }
 
 #[cfg(test)]

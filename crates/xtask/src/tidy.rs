@@ -1,8 +1,8 @@
-//! `cargo xtask tidy`: the project's rules that neither the compiler nor clippy can check.
+//! `cargo xtask tidy`: checks project rules that neither the compiler nor Clippy can enforce.
 //!
-//! Each check is a plain function of a dependency graph or of text, so it can be tested on planted
-//! violations. This file only reads the source tree and calls the checks. A finding names the file
-//! and line, and says in one sentence what to do.
+//! Each check is a pure function over the dependency graph or over file contents, so it can be
+//! tested with made-up violations. This file only reads the source tree and calls the checks. A
+//! finding names the file and line, and says in one sentence what to do.
 
 use std::fmt;
 use std::fs;
@@ -22,7 +22,7 @@ mod links;
 mod skips;
 mod sources;
 
-/// One broken rule: where, and what to do about it.
+/// A rule violation, with its location and advice on fixing it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
     path: String,
@@ -31,19 +31,19 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn at(file: &File, line: usize, what: impl Into<String>) -> Self {
+    fn at(file: &File, line: usize, advice: impl Into<String>) -> Self {
         Self {
             path: file.path.clone(),
             line: Some(line),
-            what: what.into(),
+            what: advice.into(),
         }
     }
 
-    fn of(path: &str, what: impl Into<String>) -> Self {
+    fn of(path: &str, advice: impl Into<String>) -> Self {
         Self {
             path: path.to_owned(),
             line: None,
-            what: what.into(),
+            what: advice.into(),
         }
     }
 }
@@ -57,7 +57,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// A text file of the tree.
+/// A text file in the workspace.
 pub struct File {
     /// Relative to the root of the workspace, with forward slashes.
     path: String,
@@ -109,9 +109,10 @@ fn findings() -> Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// Reads every text file below `root` that no `.gitignore` names.
+/// Reads every text file below `root` that is not excluded by a `.gitignore`.
 fn files(root: &Path) -> Result<Vec<File>> {
-    // With an empty repository, git lists all files, and `root` need not be a clone.
+    // Point git at a temporary empty repository, so that it lists every file as untracked. This
+    // works even if `root` is not a clone.
     let repository = tempfile::tempdir()?;
     let git = |arguments: &[&str]| {
         let mut command = Command::new("git");
@@ -159,8 +160,8 @@ mod tests {
             return;
         }
         let files = files(&cargo::root()).unwrap();
-        let seen = |path: &str| files.iter().any(|file| file.path == path);
-        assert!(seen(".cargo/config.toml") && seen("crates/xtask/src/tidy.rs"));
+        let is_listed = |path: &str| files.iter().any(|file| file.path == path);
+        assert!(is_listed(".cargo/config.toml") && is_listed("crates/xtask/src/tidy.rs"));
         assert!(
             !files
                 .iter()

@@ -1,4 +1,5 @@
-//! A plain loop that starts programs and waits for them.
+//! The throughput baseline: a plain loop that spawns each task and waits for it, without a
+//! scheduler.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -8,13 +9,14 @@ use anyhow::Result;
 use super::{Workload, in_parallel, run_program};
 use crate::clock::Stopwatch;
 
-/// Runs the tasks on as many threads as there are workers. Each starts a child, waits for it, and starts the next.
+/// Runs the tasks on one thread per worker, and returns the throughput in tasks per second.
 ///
-/// `std::process::Command` takes the `posix_spawn` path, because nothing here runs between fork and exec.
+/// `std::process::Command` uses `posix_spawn` here, because no code has to run between fork and
+/// exec.
 pub fn measure(workload: &Workload, program: &Path) -> Result<f64> {
-    let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
     in_parallel(workload.workers as usize, workload.tasks, |_| {
         run_program(Command::new(program).stdout(Stdio::null()))
     })?;
-    Ok(workload.tasks as f64 / watch.elapsed().as_secs_f64())
+    Ok(workload.tasks as f64 / stopwatch.elapsed().as_secs_f64())
 }

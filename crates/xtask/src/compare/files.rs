@@ -1,16 +1,17 @@
-//! `cargo xtask compare --files`: moves the same files to the same tasks with `cp`, Muster and similar systems, and compares the times.
+//! `cargo xtask compare --files`: times the same file-heavy workload with `cp`, Muster and similar
+//! systems.
 //!
 //! Each task reads one large shared file and one small file of its own, and returns a small file.
 //! The workers are grouped into sites, which all run on this machine.
 //!
-//! The baseline is `cp` in a shell, with one process per core. It makes the same copies as a
-//! hierarchy: the shared file to each site and then to each worker, each task's own file through
-//! site and worker into a sandbox, and the output back. It has no queue, network, hashing or
-//! journal. `fs::copy` makes the same copies without starting processes.
+//! The baseline runs one `cp` process per core. It makes the same copies as a hierarchy of master,
+//! sites and workers: the shared file to each site and then to each worker, each task's own file
+//! through site and worker into a sandbox, and the output back. It has no queue, network, hashing
+//! or journal. A second baseline, `fs::copy`, makes the same copies without starting processes.
 //!
-//! A federation is started before timing begins, with empty caches in each round. The workers of a
-//! site share files on disk, while sites use the network. All systems run as an ordinary user, and
-//! all outputs are compared byte by byte.
+//! Muster's daemons are started before timing begins, with empty caches in each round. The workers
+//! of a site share files on disk, while sites use the network. All systems run as an unprivileged
+//! user, and all outputs are compared byte by byte.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -32,7 +33,7 @@ mod table;
 
 use load::FileLoad;
 
-/// The system that moves the files.
+/// A system under test.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Contender {
     Cp,
@@ -100,28 +101,28 @@ struct Taken {
     sent: Option<f64>,
 }
 
-/// One line of the table.
+/// One table row.
 struct Entry {
     contender: Contender,
     turns: Vec<Taken>,
-    /// A system that has failed does not run again.
+    /// Whether the system has failed, in which case later rounds skip it.
     failed: bool,
 }
 
-/// Prepares and runs the comparison, as an ordinary user if root has started it.
+/// Prepares and runs the comparison. If started by root, reruns itself as an unprivileged user.
 pub fn run(options: &[&str]) -> Result<ExitCode> {
-    let known = [
+    let defaults = [
         ("--tasks", 500),
         ("--shared-mib", 64),
         ("--own-kib", 64),
         ("--sites", 2),
         ("--workers", 4),
     ];
-    let [tasks, shared_mib, own_kib, sites, workers] = numbers(options, known)?;
-    let ordinary = ordinary::binary();
-    let muster = ordinary.clone().map_or_else(cargo::release_binary, Ok)?;
+    let [tasks, shared_mib, own_kib, sites, workers] = numbers(options, defaults)?;
+    let inherited_binary = ordinary::binary();
+    let muster = inherited_binary.clone().map_or_else(cargo::release_binary, Ok)?;
     let folder = scratch(&muster)?.join("files");
-    if ordinary.is_none() {
+    if inherited_binary.is_none() {
         // Build and install before dropping privileges. Systems that cannot be installed are
         // reported later.
         Contender::Muster.prepare()?;
@@ -164,7 +165,7 @@ fn compare(load: &FileLoad) -> Result<ExitCode> {
                 turns: Vec::new(),
                 failed: false,
             }),
-            Err(why) => eprintln!("skipped {}: {why:#}", contender.name()),
+            Err(error) => eprintln!("skipped {}: {error:#}", contender.name()),
         }
     }
     for round in 1..=ROUNDS {
@@ -181,18 +182,18 @@ fn compare(load: &FileLoad) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs a system once. After a failure, its folder is kept.
+/// Runs one round for a system. After a failure, its directory is kept for debugging.
 fn run_once(entry: &mut Entry, load: &FileLoad, round: usize) {
     let name = entry.contender.name();
     let folder = format!("{round}-{}", name.replace([' ', ',', ':'], "-"));
     let folder = load.scratch.join(folder);
     match turn(entry.contender, load, &folder) {
-        Ok(taken) => {
-            eprintln!("  {name}: {:.2} s", taken.seconds);
-            entry.turns.push(taken);
+        Ok(measurement) => {
+            eprintln!("  {name}: {:.2} s", measurement.seconds);
+            entry.turns.push(measurement);
         }
-        Err(why) => {
-            eprintln!("  {name} failed: {why:#}; see {}", folder.display());
+        Err(error) => {
+            eprintln!("  {name} failed: {error:#}; see {}", folder.display());
             entry.failed = true;
         }
     }
@@ -203,15 +204,16 @@ fn turn(contender: Contender, load: &FileLoad, folder: &Path) -> Result<Taken> {
     fresh(&work)?;
     load.lay(&work)?;
     settle()?;
-    let taken = contender.measure(load, folder)?;
+    let measurement = contender.measure(load, folder)?;
     load.check(&work)?;
     remove_large_files(folder)?;
-    Ok(taken)
+    Ok(measurement)
 }
 
-/// Removes the large files below a folder, and leaves the many small ones for the end.
+/// Removes the large files below `folder`. The many small files are kept until the comparison ends.
 ///
-/// For some minutes, ext4 does not reuse the inodes of removed files, and creating files is slower. The next system would pay for that.
+/// Removing them earlier would penalise the next system, because ext4 skips recently freed inodes
+/// for a few minutes, which slows down file creation.
 fn remove_large_files(folder: &Path) -> Result<()> {
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
@@ -228,14 +230,14 @@ fn remove_large_files(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Files up to this size are removed at the end only.
+/// Files up to this size are not removed between runs.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 
 /// Creates an empty directory, deleting any previous contents.
 pub fn fresh(folder: &PathBuf) -> Result<()> {
     match fs::remove_dir_all(folder) {
-        Err(why) if why.kind() != ErrorKind::NotFound => {
-            return Err(why).with_context(|| format!("{} remains", folder.display()));
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            return Err(error).with_context(|| format!("{} remains", folder.display()));
         }
         Ok(()) | Err(_) => {}
     }

@@ -1,4 +1,5 @@
-//! Measures HyperQueue with its `hq` command: a server, one worker and a task array.
+//! Measures HyperQueue's task throughput with its `hq` command, using a server, one worker and a
+//! task array.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,7 +16,8 @@ pub fn prepare() -> Result<()> {
     succeed(Command::new("hq").arg("--version")).context("put HyperQueue's `hq` into PATH")
 }
 
-/// Runs the workload on one worker with as many cores as Muster has workers.
+/// Runs the workload on one worker with as many cores as Muster has workers. Returns tasks per
+/// second.
 pub fn measure(workload: &Workload, program: &Path) -> Result<f64> {
     let folder = workload.scratch.join("hyperqueue-server");
     fresh(&folder)?;
@@ -39,9 +41,9 @@ pub fn measure(workload: &Workload, program: &Path) -> Result<f64> {
         ])?
         .finish()
     };
-    // The first tasks wait until the worker has connected.
+    // Run a few untimed tasks first, to wait until the worker has connected.
     run_tasks(workload.workers)?;
-    let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
     run_tasks(workload.tasks)?;
-    Ok(workload.tasks as f64 / watch.elapsed().as_secs_f64())
+    Ok(workload.tasks as f64 / stopwatch.elapsed().as_secs_f64())
 }

@@ -1,4 +1,4 @@
-//! Measures Muster with `muster bench dispatch`.
+//! Measures Muster's task throughput with `muster bench dispatch`.
 
 use std::path::Path;
 use std::process::Command;
@@ -20,11 +20,12 @@ pub fn prepare() -> Result<()> {
     ]))
 }
 
-/// Runs the tasks with an embedded federation. Without a `program` they start no process.
+/// Runs the benchmark and returns tasks per second. Without a `program`, it uses null tasks, which
+/// start no process.
 pub fn measure(workload: &Workload, program: Option<&Path>) -> Result<f64> {
     let tasks = match program {
         Some(_) => workload.tasks,
-        // With fewer null tasks, the run would finish before the first full batch.
+        // Use more null tasks, because a short run would finish before the first full batch.
         None => workload.tasks.max(NULL_TASKS_MIN),
     };
     let mut command = Command::new(&workload.muster);
@@ -38,19 +39,19 @@ pub fn measure(workload: &Workload, program: Option<&Path>) -> Result<f64> {
     rate(&output_of(&mut command)?)
 }
 
-/// The number of null tasks (which start no process) that run in about a second.
+/// The minimum number of null tasks, which takes about a second.
 const NULL_TASKS_MIN: u64 = 200_000;
 
 /// Returns `tasks_per_s` from the output of the benchmark.
-fn rate(printed: &str) -> Result<f64> {
-    let answer: Value =
-        serde_json::from_str(printed.trim()).context("muster bench dispatch printed no JSON")?;
+fn rate(stdout: &str) -> Result<f64> {
+    let report: Value =
+        serde_json::from_str(stdout.trim()).context("muster bench dispatch printed no JSON")?;
     ensure!(
-        answer["schema"] == "muster.bench.dispatch/1",
+        report["schema"] == "muster.bench.dispatch/1",
         "this xtask does not know the schema {}",
-        answer["schema"]
+        report["schema"]
     );
-    answer["tasks_per_s"]
+    report["tasks_per_s"]
         .as_f64()
         .context("muster bench dispatch printed no tasks_per_s")
 }
@@ -61,8 +62,8 @@ mod tests {
 
     #[test]
     fn rate_is_parsed_from_bench_json() {
-        let printed = r#"{"schema":"muster.bench.dispatch/1","tasks":2000,"seconds":1.0,"tasks_per_s":2000.5}"#;
-        assert_eq!(rate(printed).unwrap(), 2000.5);
+        let stdout = r#"{"schema":"muster.bench.dispatch/1","tasks":2000,"seconds":1.0,"tasks_per_s":2000.5}"#;
+        assert_eq!(rate(stdout).unwrap(), 2000.5);
         assert!(rate(r#"{"schema":"muster.bench.dispatch/2","tasks_per_s":1.0}"#).is_err());
         assert!(rate("2000").is_err());
     }

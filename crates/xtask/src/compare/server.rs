@@ -1,4 +1,4 @@
-//! Processes that a comparison starts, each stopped by its id when it is dropped.
+//! Helpers for starting, observing and stopping the server processes in a benchmark.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -32,7 +32,7 @@ impl Process {
 
     /// Sends SIGTERM without waiting. `drop` waits for the process to exit.
     pub fn dismiss(&self) {
-        // `kill` fails only if the process has already exited.
+        // Ignore errors, which occur only if the process has already exited.
         let _ = Command::new("sh")
             .args(["-c", "kill -TERM $0", &self.0.id().to_string()])
             .stderr(Stdio::null())
@@ -45,11 +45,11 @@ impl Drop for Process {
         if !matches!(self.0.try_wait(), Ok(Some(_))) {
             self.dismiss();
         }
-        let left = || match self.0.try_wait() {
+        let poll_exit = || match self.0.try_wait() {
             Ok(None) => Ok(None),
             Ok(Some(_)) | Err(_) => Ok(Some(())),
         };
-        let _ = until("a server leaves", SHUTDOWN_TIMEOUT, left);
+        let _ = until("a server leaves", SHUTDOWN_TIMEOUT, poll_exit);
         // Both calls fail only if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -58,12 +58,12 @@ impl Drop for Process {
 
 /// A network namespace with a loopback interface only.
 ///
-/// Needed because `makeflow` always listens on all addresses of the host.
+/// Servers run inside it because `makeflow` always listens on all of the host's addresses.
 pub struct NetworkNamespace(ObservedProcess);
 
 impl NetworkNamespace {
     pub fn new() -> Result<Self> {
-        let words = [
+        let args = [
             "unshare",
             "--user",
             "--map-root-user",
@@ -72,29 +72,29 @@ impl NetworkNamespace {
             "-c",
             "ip link set lo up && echo ready && exec sleep infinity",
         ];
-        let mut holder = ObservedProcess::spawn(Command::new("stdbuf").arg("-oL").args(words))?;
+        let mut holder = ObservedProcess::spawn(Command::new("stdbuf").arg("-oL").args(args))?;
         holder
             .after("ready")
             .context("a network of its own cannot be made for it with unshare and ip")?;
         Ok(Self(holder))
     }
 
-    /// Starts the command `words` in the namespace, in `folder`. Its output is line-buffered so
+    /// Starts the command `args` in the namespace, in `folder`. Its output is line-buffered so
     /// that the caller can wait for a message.
-    pub fn start(&self, folder: &Path, words: &[&str]) -> Result<ObservedProcess> {
+    pub fn start(&self, folder: &Path, args: &[&str]) -> Result<ObservedProcess> {
         let mut command = Command::new("nsenter");
         command
             .args(["--user", "--net", "--preserve-credentials", "--target"])
             .arg(self.0.process.0.id().to_string())
             .args(["stdbuf", "-oL"])
-            .args(words)
+            .args(args)
             .current_dir(folder)
             .env("OMPI_MCA_plm", "isolated");
         ObservedProcess::spawn(&mut command)
     }
 }
 
-/// A process whose output is read.
+/// A process whose standard output can be searched for messages.
 pub struct ObservedProcess {
     process: Process,
     lines: BufReader<ChildStdout>,
@@ -111,16 +111,16 @@ impl ObservedProcess {
         })
     }
 
-    /// Reads until a line that has `mark` in it, and returns what follows the mark.
-    pub fn after(&mut self, mark: &str) -> Result<String> {
+    /// Waits for an output line that contains `marker`, and returns the rest of that line.
+    pub fn after(&mut self, marker: &str) -> Result<String> {
         let mut line = String::new();
         while self.lines.read_line(&mut line)? > 0 {
-            if let Some((_, rest)) = line.split_once(mark) {
+            if let Some((_, rest)) = line.split_once(marker) {
                 return Ok(rest.trim().trim_end_matches('.').to_owned());
             }
             line.clear();
         }
-        bail!("it ended without saying \"{mark}\"")
+        bail!("it ended without saying \"{marker}\"")
     }
 
     /// Drains the process's output, and checks that the process exits successfully.
@@ -135,31 +135,30 @@ impl ObservedProcess {
     }
 }
 
-/// Polls `look` until it returns a value, and fails after `limit`.
+/// Polls `poll` until it returns a value, and fails after `limit`.
 pub fn until<T>(
-    what: &str,
+    description: &str,
     limit: Duration,
-    mut look: impl FnMut() -> Result<Option<T>>,
+    mut poll: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
-    let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
 
     loop {
-        if let Some(found) = look()? {
-            return Ok(found);
+        if let Some(value) = poll()? {
+            return Ok(value);
         }
-        ensure!(watch.elapsed() < limit, "{what}: not within {limit:?}");
+        ensure!(stopwatch.elapsed() < limit, "{description}: not within {limit:?}");
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Writes cached data to the disk, so that a system does not pay for the previous one.
+/// Flushes the page cache to disk, so that one system's pending writes do not slow down the next.
 pub fn settle() -> Result<()> {
     succeed(&mut Command::new("sync"))
 }
 
 /// How long a process has to exit after SIGTERM before it is killed.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[cfg(test)]
@@ -184,15 +183,15 @@ mod tests {
     fn dropping_a_process_terminates_it() {
         let mut server = spawn_script("echo begun; exec sleep 1000");
         server.after("begun").unwrap();
-        let place = format!("/proc/{}", server.process.0.id());
-        assert!(Path::new(&place).exists(), "it runs");
+        let proc_path = format!("/proc/{}", server.process.0.id());
+        assert!(Path::new(&proc_path).exists(), "it runs");
         drop(server);
-        assert!(!Path::new(&place).exists(), "it was stopped and waited for");
+        assert!(!Path::new(&proc_path).exists(), "it was stopped and waited for");
     }
 
     #[test]
     fn until_fails_after_its_time_limit() {
-        let found = until("a miracle", Duration::ZERO, || Ok(None::<()>));
-        assert!(found.is_err());
+        let result = until("a miracle", Duration::ZERO, || Ok(None::<()>));
+        assert!(result.is_err());
     }
 }

@@ -1,10 +1,11 @@
-//! The results table of a comparison.
+//! Formats the results of the task throughput benchmark.
 
 use std::fmt::Write as _;
 
 use super::{Entry, System, Workload};
 
-/// Formats each system's median rate, in tasks per second and relative to the bare loop.
+/// Formats each system's median rate, in tasks per second and relative to the baseline, a bare
+/// spawn loop.
 pub fn format_table(workload: &Workload, entries: &[Entry]) -> String {
     let mut text = String::new();
     let rounds = super::ROUNDS;
@@ -27,13 +28,13 @@ pub fn format_table(workload: &Workload, entries: &[Entry]) -> String {
         let bare = entries
             .iter()
             .find(|other| other.system == System::Bare && other.program == entry.program);
-        let part = bare.map_or_else(
+        let ratio_to_bare = bare.map_or_else(
             || "-".to_owned(),
             |bare| format!("{:.3}", rate / median(&bare.rates)),
         );
         let _ = writeln!(
             text,
-            "{:<26} {task:<12} {rate:>10.0} {part:>8}",
+            "{:<26} {task:<12} {rate:>10.0} {ratio_to_bare:>8}",
             entry.system.name()
         );
     }
@@ -51,8 +52,8 @@ pub fn format_table(workload: &Workload, entries: &[Entry]) -> String {
 }
 
 /// Returns the median, or 0 for an empty slice.
-pub fn median(measured: &[f64]) -> f64 {
-    let mut sorted = measured.to_vec();
+pub fn median(values: &[f64]) -> f64 {
+    let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     sorted.get(sorted.len() / 2).copied().unwrap_or(0.0)
 }

@@ -1,4 +1,5 @@
-//! Measures TaskVine with its Python library, which conda-forge has in the package `ndcctools`.
+//! Measures TaskVine's task throughput through its Python library, from the conda-forge package
+//! `ndcctools`.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,8 +10,8 @@ use super::files::fresh;
 use super::server::NetworkNamespace;
 use super::{Workload, succeed};
 
-/// The manager. It prints its port, and then the tasks per second. Its first task waits until the
-/// worker has connected.
+/// The TaskVine manager script. It prints its port, runs one untimed task to wait for the worker,
+/// and then runs the workload and prints the throughput.
 const SCRIPT: &str = "
 import shlex, sys, time
 from ndcctools import taskvine
@@ -30,7 +31,8 @@ pub fn prepare() -> Result<()> {
         .context("activate an environment with conda-forge's `ndcctools`")
 }
 
-/// Runs the workload on one worker with as many cores as Muster has workers.
+/// Runs the workload on one worker with as many cores as Muster has workers. Returns tasks per
+/// second.
 pub fn measure(workload: &Workload, program: &Path) -> Result<f64> {
     let folder = workload.scratch.join("taskvine");
     fresh(&folder)?;

@@ -1,7 +1,9 @@
-//! Measures Work Queue through `makeflow`, because Debian's package has no Python binding.
+//! Measures Work Queue's task throughput. It is driven through `makeflow`, because Debian's package
+//! has no Python binding.
 //!
-//! The workload is a Makeflow of N rules. A rule must declare an output, so each task creates an
-//! empty file. Each task requests one core, because a task without a request gets a whole worker.
+//! The workload has one Makeflow rule per task. A rule must declare an output, so each task creates
+//! an empty file. Each task requests one core, because a task without a request gets a whole
+//! worker.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -15,28 +17,29 @@ use super::server::{NetworkNamespace, ObservedProcess};
 use super::{Workload, succeed};
 use crate::clock::Stopwatch;
 
-/// `openmpi-bin` is needed because `makeflow` initialises MPI even when it does not use it.
+/// The Debian packages to install. `openmpi-bin` is needed because `makeflow` initialises MPI even
+/// when it does not use it.
 const PACKAGES: [&str; 2] = ["coop-computing-tools", "openmpi-bin"];
 
-/// The processes between the manager and the worker.
+/// How the worker connects to the manager.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Chain {
-    /// None: the worker connects to the manager.
+    /// Directly.
     Direct,
-    /// One foreman.
+    /// Through one foreman.
     Foreman,
 }
 
 /// Installs the packages if they are missing and this user is root.
 pub fn prepare() -> Result<()> {
-    let is_there = |tool: &str| {
-        let asked = Command::new(tool)
+    let is_installed = |tool: &str| {
+        let result = Command::new(tool)
             .arg("--version")
             .env("OMPI_MCA_plm", "isolated")
             .output();
-        asked.is_ok_and(|answer| answer.status.success())
+        result.is_ok_and(|output| output.status.success())
     };
-    if is_there("makeflow") && is_there("work_queue_worker") {
+    if is_installed("makeflow") && is_installed("work_queue_worker") {
         return Ok(());
     }
     let user = Command::new("id")
@@ -56,7 +59,8 @@ pub fn prepare() -> Result<()> {
         .context("apt-get could not install it")
 }
 
-/// Runs the workload from the moment the worker has connected until makeflow has every result.
+/// Returns the throughput in tasks per second, timed from when the worker connects until `makeflow`
+/// has every result.
 pub fn measure(workload: &Workload, program: &Path, chain: Chain) -> Result<f64> {
     let folder = workload.scratch.join("work-queue");
     fresh(&folder)?;
@@ -74,14 +78,14 @@ pub fn measure(workload: &Workload, program: &Path, chain: Chain) -> Result<f64>
     let namespace = NetworkNamespace::new()?;
     let mut manager = namespace.start(&folder, &makeflow)?;
     let mut port = manager.after("listening for workers on port ")?;
-    // The foreman must live until the workload has ended.
-    let mut between = None;
+    // Keep the foreman's handle until the end, because dropping it stops the process.
+    let mut foreman_process = None;
     if chain == Chain::Foreman {
-        let (foreman, own_port) = start_foreman(&namespace, &folder, &port)?;
-        (between, port) = (Some(foreman), own_port);
+        let (foreman, foreman_port) = start_foreman(&namespace, &folder, &port)?;
+        (foreman_process, port) = (Some(foreman), foreman_port);
     }
     let cores = workload.workers.to_string();
-    let words = [
+    let args = [
         "work_queue_worker",
         "--cores",
         &cores,
@@ -91,22 +95,23 @@ pub fn measure(workload: &Workload, program: &Path, chain: Chain) -> Result<f64>
         "127.0.0.1",
         &port,
     ];
-    let mut worker = namespace.start(&folder, &words)?;
+    let mut worker = namespace.start(&folder, &args)?;
     worker.after("connected to manager")?;
-    let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
     manager.finish().context("makeflow")?;
-    let took = watch.elapsed();
-    drop((worker, between));
-    Ok(workload.tasks as f64 / took.as_secs_f64())
+    let elapsed = stopwatch.elapsed();
+    drop((worker, foreman_process));
+    Ok(workload.tasks as f64 / elapsed.as_secs_f64())
 }
 
-/// Starts a foreman of the manager at `port`, and returns it with its own port.
+/// Starts a foreman that connects to the manager at `port`. Returns the process and the foreman's
+/// listening port.
 pub fn start_foreman(
     namespace: &NetworkNamespace,
     folder: &Path,
     port: &str,
 ) -> Result<(ObservedProcess, String)> {
-    let words = [
+    let args = [
         "work_queue_worker",
         "--foreman",
         "-Z",
@@ -117,7 +122,7 @@ pub fn start_foreman(
         "127.0.0.1",
         port,
     ];
-    let mut foreman = namespace.start(folder, &words)?;
+    let mut foreman = namespace.start(folder, &args)?;
     let port = foreman.after("listening on port ")?;
     Ok((foreman, port))
 }

@@ -1,4 +1,4 @@
-//! A Python virtual environment below the target directory.
+//! Creates and uses Python virtual environments in the target directory.
 
 use std::env;
 use std::path::PathBuf;
@@ -31,7 +31,8 @@ impl Environment {
         Ok(Environment { directory })
     }
 
-    /// Returns the command that installs packages in the versions of `tests/requirements.txt`.
+    /// Returns a command that installs `packages` at the versions pinned in
+    /// `tests/requirements.txt`.
     pub fn pip_install_pinned(&self, packages: &[&str]) -> Command {
         let mut pip = self.pip_install();
         pip.args(["--constraint", "tests/requirements.txt"])
@@ -39,7 +40,7 @@ impl Environment {
         pip
     }
 
-    /// Returns `pip install`, without arguments.
+    /// Returns a `pip install` command, to which the caller adds the packages.
     pub fn pip_install(&self) -> Command {
         let mut command = self.python();
         command.args([
@@ -65,11 +66,11 @@ impl Environment {
         self.directory.join("bin/python")
     }
 
-    /// Lets a command start the programs of this environment by name.
+    /// Sets `PATH` and `VIRTUAL_ENV` for `command`, as the environment's `activate` script would.
     pub fn activate(&self, command: &mut Command) {
         let inherited = env::var_os("PATH").unwrap_or_default();
-        let own = std::iter::once(self.directory.join("bin"));
-        if let Ok(path) = env::join_paths(own.chain(env::split_paths(&inherited))) {
+        let bin_dir = std::iter::once(self.directory.join("bin"));
+        if let Ok(path) = env::join_paths(bin_dir.chain(env::split_paths(&inherited))) {
             command.env("PATH", path);
         }
         command.env("VIRTUAL_ENV", &self.directory);

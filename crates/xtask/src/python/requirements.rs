@@ -1,9 +1,11 @@
-//! Chooses the packages from `tests/requirements.in` that some Python tests need.
+//! Determines which packages from `tests/requirements.in` the selected Python tests need, so that
+//! only those are installed.
 
-/// Groups of requirements. Each group follows the `# for: PATH` lines that name its tests.
+/// The requirements, in groups separated by blank lines. Each group starts with `# for: PATH` lines
+/// that name the tests that need it.
 const LIST: &str = include_str!("../../../../tests/requirements.in");
 
-/// Returns the requirements of the tests that pytest's `arguments` select.
+/// Returns the requirements of the tests selected by the pytest `arguments`.
 pub fn needed_by(arguments: &[&str]) -> Vec<&'static str> {
     let is_needed = |group: &&str| users(group).any(|path| is_selected(path, arguments));
     let lines = LIST.split("\n\n").filter(is_needed).flat_map(str::lines);
@@ -16,7 +18,8 @@ fn users(group: &str) -> impl Iterator<Item = &str> {
         .filter_map(|line| line.strip_prefix("# for: "))
 }
 
-/// Returns whether `arguments` select any test of `path`, which is a directory, a file or a test.
+/// Returns whether `arguments` select any test in `path`, which names a directory, a file or a
+/// single test.
 fn is_selected(path: &str, arguments: &[&str]) -> bool {
     let mut has_match = path == "all tests";
     let mut arguments = arguments

@@ -1,8 +1,9 @@
-//! Gives other users access to directories inside a private directory, such as root's home.
+//! Lets the unprivileged test user reach selected directories inside a private directory, such as a
+//! toolchain in root's home.
 //!
-//! In a new mount namespace, an empty tmpfs covers each private ancestor, and the wanted directories
-//! are bound into it at their old paths. No permission changes, the other contents of the ancestor
-//! stay hidden, and other processes see no difference.
+//! In a new mount namespace, an empty tmpfs is mounted over each private ancestor, and the selected
+//! directories are bind-mounted back at their original paths. No permissions are changed, the
+//! ancestor's other contents stay hidden, and other processes see no difference.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -20,7 +21,7 @@ pub fn make_reachable(directories: &[PathBuf]) -> Result<()> {
     let Some(first) = paths.first() else {
         return Ok(());
     };
-    // SAFETY: only `UnshareFlags::FILES` is unsafe, because it separates the threads' descriptors.
+    // SAFETY: `unshare` is unsafe only with `UnshareFlags::FILES`, which is not used here.
     unsafe { unshare_unsafe(UnshareFlags::NEWNS) }.with_context(|| {
         format!(
             "{} is below a private directory, and mount namespaces are refused",
@@ -53,14 +54,16 @@ pub fn is_reachable(directory: &Path) -> bool {
 }
 
 fn is_private(directory: &Path) -> bool {
-    fs::metadata(directory).is_ok_and(|found| found.mode() & 0o001 == 0)
+    fs::metadata(directory).is_ok_and(|metadata| metadata.mode() & 0o001 == 0)
 }
 
-/// Returns the paths to bind: parents before their children, and targets before their links.
+/// Returns the paths to bind-mount, with parents before their children and link targets before the
+/// symbolic links to them.
 fn unreachable_paths(directories: &[PathBuf]) -> Result<Vec<PathBuf>> {
     let mut paths = BTreeSet::new();
     for directory in directories.iter().filter(|path| !is_reachable(path)) {
-        // A directory that is private itself gets covered, so each of its entries is bound.
+        // Bind a private directory's entries one by one, because the directory itself will be
+        // covered by a tmpfs.
         if is_private(directory) {
             let entries = fs::read_dir(directory)?.flatten().map(|entry| entry.path());
             paths.extend(entries.filter(|path| path.is_dir() || path.is_file()));
@@ -79,7 +82,8 @@ fn unreachable_paths(directories: &[PathBuf]) -> Result<Vec<PathBuf>> {
         .collect())
 }
 
-/// Covers the private ancestors of `path`, and mounts `source` there if that has hidden it.
+/// Mounts a tmpfs over each private ancestor of `path`. If that hides `path`, bind-mounts `source`
+/// there.
 fn bind(source: &File, path: &Path) -> Result<()> {
     let ancestors: Vec<&Path> = path.ancestors().skip(1).collect();
     for ancestor in ancestors.into_iter().rev() {

@@ -15,9 +15,9 @@ fn the_user_reaches_the_toolchains_below_a_private_directory_and_nothing_else() 
         return skip("private directories", "mount namespaces are refused");
     }
     let base = TempDir::new_in(shared_temp_dir()).unwrap();
-    let tree = "umask 022; mkdir -p a/tool private linked; ln -s linked link
+    let setup_script = "umask 022; mkdir -p a/tool private linked; ln -s linked link
         touch a/tool/file a/secret private/file linked/file; chmod 700 private";
-    assert!(shell(tree).current_dir(&base).status().unwrap().success());
+    assert!(shell(setup_script).current_dir(&base).status().unwrap().success());
     fs::set_permissions(&base, Permissions::from_mode(0o700)).unwrap();
     let toolchains =
         toolchains_with(&["a/tool", "private", "link"].map(|name| base.path().join(name)));
@@ -41,21 +41,21 @@ fn only_tests_that_need_root_get_it_and_a_failure_of_either_run_counts() {
         return;
     }
     let log = tempfile::NamedTempFile::new().unwrap();
-    let asks = r#"printf 'needs-root\tdisks::full\tcase\t\n' >> "$MUSTER_SKIP_LOG""#;
-    for (as_user, as_root, wanted) in [
+    let request_root = r#"printf 'needs-root\tdisks::full\tcase\t\n' >> "$MUSTER_SKIP_LOG""#;
+    for (user_script, root_script, expected_code) in [
         ("true", "exit 3", 0),
-        (asks, r#"test "$0 $*" = '--exact disks::full'"#, 0),
-        (asks, "exit 3", 3),
-        (&format!("{asks}; exit 4"), "true", 4),
+        (request_root, r#"test "$0 $*" = '--exact disks::full'"#, 0),
+        (request_root, "exit 3", 3),
+        (&format!("{request_root}; exit 4"), "true", 4),
     ] {
-        let script = format!("if [ $(id -u) = 0 ]; then {as_root}; else {as_user}; fi");
+        let script = format!("if [ $(id -u) = 0 ]; then {root_script}; else {user_script}; fi");
         let status = run_as_both_users(
             &toolchains_with(&["/".into()]),
             || shell(&script),
             &[],
             log.path(),
         );
-        assert_eq!(status.unwrap().code(), Some(wanted), "{script}");
+        assert_eq!(status.unwrap().code(), Some(expected_code), "{script}");
     }
     assert_eq!(fs::read_to_string(&log).unwrap().lines().count(), 3);
 }

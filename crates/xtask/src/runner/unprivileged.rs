@@ -14,23 +14,23 @@ use tempfile::TempDir;
 use super::mounts;
 use crate::cargo;
 
-/// The id of the user `nobody` and of its group.
+/// The user and group ID of `nobody`.
 pub const NOBODY: u32 = 65_534;
 
 const DIRECTORIES_VARIABLE: &str = "XTASK_DIRECTORIES";
 const SEARCH_PATH_VARIABLE: &str = "XTASK_SEARCH_PATH";
 
-/// The directories that tests need, as lists in the format of `PATH`.
+/// The directories that tests need to access, as colon-separated lists.
 pub struct Toolchains {
     /// The workspace, the target directory, and the installations of Rust and Python.
     pub(super) directories: OsString,
-    /// The directories of `rustc` and `python3` themselves. The shims of rustup and pyenv do not
-    /// work without root's home directory.
+    /// The directories that contain the real `rustc` and `python3`. They go into `PATH`, because
+    /// the rustup and pyenv shims do not work without root's home directory.
     pub(super) search_path: OsString,
 }
 
 impl Toolchains {
-    /// Asks the tools where they are installed.
+    /// Queries `rustc` and `python3` for their installation directories.
     pub fn find() -> Result<Self> {
         let rust = printed_path("rustc", ["--print", "sysroot"])?;
         let python = |value| {
@@ -39,7 +39,7 @@ impl Toolchains {
                 ["-c", &format!("import os, sys; print({value})")],
             )
         };
-        let programs = [rust.join("bin"), python("os.path.dirname(sys.executable)")?];
+        let bin_dirs = [rust.join("bin"), python("os.path.dirname(sys.executable)")?];
         let directories = [
             cargo::root(),
             cargo::target()?,
@@ -48,12 +48,12 @@ impl Toolchains {
             python("sys.base_prefix")?,
         ];
         Ok(Self {
-            directories: env::join_paths(directories.iter().chain(&programs))?,
-            search_path: env::join_paths(programs)?,
+            directories: env::join_paths(directories.iter().chain(&bin_dirs))?,
+            search_path: env::join_paths(bin_dirs)?,
         })
     }
 
-    /// Puts the lists into the environment of a command, for [`Self::inherited`].
+    /// Passes both lists to `command` in environment variables, which [`Self::inherited`] reads.
     pub fn pass_to(&self, command: &mut Command) {
         command.env(DIRECTORIES_VARIABLE, &self.directories);
         command.env(SEARCH_PATH_VARIABLE, &self.search_path);
@@ -68,9 +68,9 @@ impl Toolchains {
     }
 }
 
-/// The temporary files of the user `nobody`, removed on drop.
+/// A temporary home and other files for the user `nobody`, removed on drop.
 pub struct Account {
-    /// Belongs to root, so the user cannot replace its entries.
+    /// Owned by root, so that `nobody` cannot replace its entries.
     directory: TempDir,
 }
 
@@ -86,7 +86,7 @@ impl Account {
         Ok(account)
     }
 
-    /// Creates an empty file that the user can write.
+    /// Creates an empty file that `nobody` can write.
     pub fn create_file(&self, name: &str) -> Result<PathBuf> {
         let path = self.directory.path().join(name);
         fs::write(&path, "")?;
@@ -94,7 +94,7 @@ impl Account {
         Ok(path)
     }
 
-    /// Runs a command to its end, without capabilities and supplementary groups.
+    /// Runs a command as `nobody`, without capabilities or supplementary groups, and waits for it.
     pub fn run(&self, command: &mut Command, toolchains: &Toolchains) -> Result<ExitStatus> {
         for (name, _) in env::vars_os() {
             if name.as_encoded_bytes().starts_with(b"XDG_") {
@@ -123,7 +123,7 @@ impl Account {
                 )
             })
         };
-        // A mount namespace belongs to a thread, so the caller keeps the original one.
+        // Use a separate thread, so that the caller's thread stays in the original mount namespace.
         thread::scope(|scope| scope.spawn(run).join().expect("the thread does not panic"))
     }
 
@@ -132,7 +132,7 @@ impl Account {
     }
 }
 
-/// Checks that the user can run the tools and read the workspace.
+/// Checks that `nobody` can run the toolchains and read the workspace.
 pub fn probe(toolchains: &Toolchains) -> Result<()> {
     let script = r#"python3 -c '' && rustc -V > /dev/null && test -r "$0" && test -x "$1""#;
     let mut command = Command::new("sh");
@@ -148,9 +148,11 @@ pub fn probe(toolchains: &Toolchains) -> Result<()> {
     Ok(())
 }
 
-/// Returns `PATH` for the user: an active virtual environment, the toolchains, then the rest.
+/// Builds `PATH` for `nobody`: the active virtual environment, the toolchains, then the inherited
+/// entries.
 ///
-/// Unreachable directories are left out. They turn "not found" into "permission denied".
+/// Unreachable directories are left out, because they would turn "not found" errors into
+/// "permission denied".
 fn search_path(toolchains: &Toolchains) -> Result<OsString> {
     let venv = env::var_os("VIRTUAL_ENV").map(|venv| PathBuf::from(venv).join("bin"));
     let inherited = env::var_os("PATH").unwrap_or_default();
@@ -165,10 +167,10 @@ fn search_path(toolchains: &Toolchains) -> Result<OsString> {
 
 /// Returns the temporary directory, or `/tmp` if other users cannot write there.
 pub(super) fn shared_temp_dir() -> PathBuf {
-    let own = env::temp_dir();
-    let is_writable = fs::metadata(&own).is_ok_and(|found| found.mode() & 0o007 == 0o007);
-    if is_writable && mounts::is_reachable(&own) {
-        own
+    let default_dir = env::temp_dir();
+    let is_writable = fs::metadata(&default_dir).is_ok_and(|metadata| metadata.mode() & 0o007 == 0o007);
+    if is_writable && mounts::is_reachable(&default_dir) {
+        default_dir
     } else {
         "/tmp".into()
     }

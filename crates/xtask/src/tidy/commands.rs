@@ -1,10 +1,11 @@
-//! Checks that only `main.rs` imports the modules of `muster` commands.
+//! Checks that the `muster` subcommands in `crates/muster/src/commands/` stay independent: only
+//! `main.rs` may import them.
 
 use super::{File, Finding};
 
 const SOURCES: &str = "crates/muster/src/";
 
-/// Reports each path that leads into `commands` from outside a command's own module.
+/// Reports each reference to a subcommand's module from outside that module.
 pub fn check(file: &File) -> Vec<Finding> {
     let path = file.path.strip_prefix(SOURCES).unwrap_or_default();
     if !path.ends_with(".rs") || path == "main.rs" {
@@ -13,9 +14,10 @@ pub fn check(file: &File) -> Vec<Finding> {
     // The number of `super::` segments between this file and the module `commands`.
     let depth = path
         .strip_prefix("commands/")
-        .map(|below| below.split('/').count());
+        .map(|relative_path| relative_path.split('/').count());
     let mut findings = Vec::new();
-    // The lines that close the open inline modules, as rustfmt indents them.
+    // A stack with the expected closing line of each open inline module. This relies on rustfmt's
+    // indentation.
     let mut module_ends: Vec<String> = Vec::new();
     for (number, line) in file.lines() {
         let code = line.trim_start();
@@ -31,14 +33,14 @@ pub fn check(file: &File) -> Vec<Finding> {
             depth.is_some_and(|depth| code.contains(&"super::".repeat(depth + module_ends.len())));
         if leaves_command || names_commands(code) || path == "commands.rs" && code.contains("use ")
         {
-            let what = "only main.rs imports a command: move what is shared out of commands/.";
-            findings.push(Finding::at(file, number, what));
+            let advice = "only main.rs imports a command: move what is shared out of commands/.";
+            findings.push(Finding::at(file, number, advice));
         }
     }
     findings
 }
 
-/// Returns whether a line has a path through the module `commands`.
+/// Returns whether a line contains a Rust path that goes through the `commands` module.
 fn names_commands(code: &str) -> bool {
     let is_in_path = |c: char| c.is_alphanumeric() || "_:".contains(c);
     code.split(|c| !is_in_path(c)).any(|path| {

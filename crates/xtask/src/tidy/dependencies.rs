@@ -1,4 +1,4 @@
-//! Checks which crates of the workspace depend on which, in the graph that cargo resolved.
+//! Checks the workspace's layering rules against cargo's resolved dependency graph.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::Finding;
 
-/// Crates without IO: the state machines and their building blocks.
+/// The pure crates, which must not do IO: the state machines and their building blocks.
 pub const PURE: [&str; 12] = [
     "proto",
     "sched",
@@ -26,7 +26,7 @@ pub const PURE: [&str; 12] = [
 /// The role crates, which communicate through `proto::wire` and must not depend on each other.
 const ROLES: [&str; 4] = ["master", "foreman", "worker", "catalog"];
 
-/// Crates of the workspace that do IO; no pure crate may depend on them.
+/// Workspace crates that do IO. No pure crate may depend on them.
 const IMPURE: [&str; 15] = [
     "muster-deploy",
     "muster-experiments",
@@ -77,12 +77,13 @@ const UNLINKED: [(&str, &str); 6] = [
     ("muster-slurm", "muster-report"),
 ];
 
-/// The packages of the workspace and the resolved graph of their dependencies.
+/// The workspace packages and their resolved dependency graph.
 #[derive(Default)]
 pub struct PackageGraph {
     /// The workspace packages by name, with their manifests and direct dependencies of all kinds.
     members: BTreeMap<String, Member>,
-    /// Every resolved package, by cargo's identifier, with its name and what it is linked with.
+    /// Every resolved package, keyed by cargo's package ID, with its name and its normal (non-dev,
+    /// non-build) dependencies.
     nodes: BTreeMap<String, Node>,
     /// The external packages that workspace members depend on directly.
     pub outside: BTreeSet<String>,
@@ -107,7 +108,7 @@ impl PackageGraph {
             .context("cargo metadata names no root")?;
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let inside: BTreeSet<String> = list(&metadata["workspace_members"])
+        let member_ids: BTreeSet<String> = list(&metadata["workspace_members"])
             .iter()
             .map(text)
             .collect();
@@ -116,16 +117,16 @@ impl PackageGraph {
         for package in list(&metadata["packages"]) {
             let (id, name) = (text(&package["id"]), text(&package["name"]));
             names.insert(id.clone(), name.clone());
-            if !inside.contains(&id) {
+            if !member_ids.contains(&id) {
                 continue;
             }
             let dependencies = list(&package["dependencies"]);
-            let from_outside = dependencies
+            let external = dependencies
                 .iter()
                 .filter(|dependency| !dependency["source"].is_null());
             graph
                 .outside
-                .extend(from_outside.map(|dependency| text(&dependency["name"])));
+                .extend(external.map(|dependency| text(&dependency["name"])));
             let direct = dependencies
                 .iter()
                 .map(|dependency| text(&dependency["name"]))
@@ -164,18 +165,19 @@ impl PackageGraph {
 
     /// Returns the workspace package called `name`. The prefix `muster-` is optional.
     pub fn member(&self, name: &str) -> Option<&str> {
-        let long = format!("muster-{name}");
-        let named = |member: &&String| **member == name || **member == long;
-        self.members.keys().find(named).map(String::as_str)
+        let full_name = format!("muster-{name}");
+        let has_name = |member: &&String| **member == name || **member == full_name;
+        self.members.keys().find(has_name).map(String::as_str)
     }
 
-    /// Tells whether the package `to` is linked into the package `from`, or is the same.
+    /// Returns whether the package `from` is `to`, or depends on it through normal dependencies.
     pub fn links(&self, from: &str, to: &str) -> bool {
         let from = self.members.get(from);
         from.is_some_and(|member| self.chain(&member.id, to).is_some())
     }
 
-    /// Finds the shortest chain of normal dependencies from the package `from` to one called `to`.
+    /// Finds the shortest chain of normal dependencies from the package with ID `from` to the
+    /// package named `to`.
     fn chain(&self, from: &str, to: &str) -> Option<Vec<String>> {
         let mut seen = BTreeSet::from([from]);
         let mut chains = std::collections::VecDeque::from([vec![from]]);
@@ -204,36 +206,36 @@ impl PackageGraph {
     }
 }
 
-/// Checks every dependency between crates of the workspace.
+/// Checks every workspace member's dependencies.
 pub fn check(graph: &PackageGraph) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, member) in &graph.members {
-        let short = name.strip_prefix("muster-").unwrap_or("");
-        if PURE.contains(&short) {
+        let short_name = name.strip_prefix("muster-").unwrap_or("");
+        if PURE.contains(&short_name) {
             findings.extend(pure(graph, name, member));
         }
-        if ROLES.contains(&short) {
+        if ROLES.contains(&short_name) {
             findings.extend(role(name, member));
         }
-        if short == "workflow" {
+        if short_name == "workflow" {
             findings.extend(workflow(member));
         }
         for (_, unwanted) in UNLINKED.iter().filter(|(package, _)| package == name) {
             if let Some(chain) = graph.chain(&member.id, unwanted) {
-                let what = format!("break the chain {}; see UNLINKED.", chain.join(" -> "));
-                findings.push(Finding::of(&member.manifest, what));
+                let advice = format!("break the chain {}; see UNLINKED.", chain.join(" -> "));
+                findings.push(Finding::of(&member.manifest, advice));
             }
         }
         if !ASYNC_ALLOWED.contains(&name.as_str()) {
             findings.extend(
                 ASYNC
                     .iter()
-                    .filter(|outside| member.direct.contains(**outside))
-                    .map(|outside| {
+                    .filter(|async_crate| member.direct.contains(**async_crate))
+                    .map(|async_crate| {
                         Finding::of(
                             &member.manifest,
                             format!(
-                                "remove {outside}: this crate is synchronous; see ASYNC_ALLOWED."
+                                "remove {async_crate}: this crate is synchronous; see ASYNC_ALLOWED."
                             ),
                         )
                     }),
@@ -249,18 +251,18 @@ fn pure(graph: &PackageGraph, name: &str, member: &Member) -> Vec<Finding> {
         .iter()
         .filter(|impure| member.direct.contains(**impure))
     {
-        let what = format!(
+        let advice = format!(
             "remove {impure}: {name} is pure, and dependencies point down only (ARCHITECTURE)."
         );
-        findings.push(Finding::of(&member.manifest, what));
+        findings.push(Finding::of(&member.manifest, advice));
     }
     for io_crate in EXTERNAL_IO_CRATES {
         if let Some(chain) = graph.chain(&member.id, io_crate) {
-            let what = format!(
+            let advice = format!(
                 "break the chain {}: {name} must not be able to do IO.",
                 chain.join(" -> ")
             );
-            findings.push(Finding::of(&member.manifest, what));
+            findings.push(Finding::of(&member.manifest, advice));
         }
     }
     findings
@@ -271,8 +273,8 @@ fn role(name: &str, member: &Member) -> Vec<Finding> {
         .iter()
         .map(|role| format!("muster-{role}"))
         .filter(|other| other != name);
-    let met = others.filter(|other| member.direct.contains(other));
-    met.map(|other| {
+    let forbidden = others.filter(|other| member.direct.contains(other));
+    forbidden.map(|other| {
         Finding::of(
             &member.manifest,
             format!("remove {other}: roles meet in muster-proto's wire only."),
@@ -282,12 +284,12 @@ fn role(name: &str, member: &Member) -> Vec<Finding> {
 }
 
 fn workflow(member: &Member) -> Vec<Finding> {
-    let inside = member
+    let workspace_dependencies = member
         .direct
         .iter()
         .filter(|name| *name == "muster" || name.starts_with("muster-"));
-    let wrong = inside.filter(|name| *name != "muster-proto");
-    wrong
+    let forbidden = workspace_dependencies.filter(|name| *name != "muster-proto");
+    forbidden
         .map(|name| {
             Finding::of(
                 &member.manifest,
@@ -347,7 +349,7 @@ mod tests {
         PackageGraph::read(&metadata).unwrap()
     }
 
-    /// A target written `dev:name` is a dependency of tests only.
+    /// Splits a dependency into its name and kind. The prefix `dev:` marks a dev-dependency.
     fn kind(target: &str) -> (&str, Value) {
         target
             .strip_prefix("dev:")
@@ -381,7 +383,7 @@ mod tests {
 
     #[test]
     fn each_broken_rule_is_found_where_it_is_broken() {
-        for (lines, wanted) in [
+        for (lines, expected) in [
             (
                 "muster-sim -> muster-sched\nmuster-sched -> rand\nrand -> mio\nmio ->",
                 &[
@@ -422,9 +424,9 @@ mod tests {
             ),
         ] {
             let findings = found(lines);
-            assert_eq!(findings.len(), wanted.len(), "{findings:?}");
-            for (finding, wanted) in findings.iter().zip(wanted) {
-                assert!(finding.starts_with(wanted), "{finding}");
+            assert_eq!(findings.len(), expected.len(), "{findings:?}");
+            for (finding, expected) in findings.iter().zip(expected) {
+                assert!(finding.starts_with(expected), "{finding}");
             }
         }
     }

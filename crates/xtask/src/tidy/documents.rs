@@ -1,4 +1,5 @@
-//! Checks documents against the code: the table of dependencies, the pages of errors, paths, the length of the README.
+//! Checks that the documentation matches the code: every dependency has a row in `DEPENDENCIES.md`,
+//! every error code has a page, and every cited path exists. Also limits the README's length.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +13,9 @@ const ARCHITECTURE: &str = "ARCHITECTURE.md";
 /// The prefixes that identify a repository path in a document.
 const FOLDERS: [&str; 5] = ["crates/", "tests/", "examples/", "benches/", "docs/"];
 
-/// Checks the documents against the code. `outside` lists the direct external dependencies.
-pub fn check(files: &[File], outside: &BTreeSet<String>) -> Vec<Finding> {
-    let mut findings = dependencies(files, outside);
+/// Checks the documents against the code. `external` lists the direct external dependencies.
+pub fn check(files: &[File], external: &BTreeSet<String>) -> Vec<Finding> {
+    let mut findings = dependencies(files, external);
     findings.extend(errors(files));
     findings.extend(readme(files));
     findings.extend(paths(files));
@@ -28,8 +29,8 @@ pub fn check(files: &[File], outside: &BTreeSet<String>) -> Vec<Finding> {
 fn paths(files: &[File]) -> Vec<Finding> {
     let exists = |path: &str| {
         let folder = format!("{}/", path.trim_end_matches('/'));
-        let is_it = |file: &File| file.path == path || file.path.starts_with(&folder);
-        files.iter().any(is_it)
+        let matches_path = |file: &File| file.path == path || file.path.starts_with(&folder);
+        files.iter().any(matches_path)
     };
     let mut findings = Vec::new();
     for document in files.iter().filter(|file| file.path.ends_with(".md")) {
@@ -37,14 +38,14 @@ fn paths(files: &[File]) -> Vec<Finding> {
         let (mut source_root, mut folder) = ("", "");
         for (number, line) in document.lines() {
             for name in line.split('`').skip(1).step_by(2) {
-                let is_known = if FOLDERS.iter().any(|known| name.starts_with(known)) {
+                let is_known = if FOLDERS.iter().any(|prefix| name.starts_with(prefix)) {
                     if name
                         .chars()
                         .any(|c| !c.is_ascii_alphanumeric() && !"/._-".contains(c))
                     {
                         continue;
                     }
-                    source_root = name.find("/src/").map_or(source_root, |at| &name[..at + 5]);
+                    source_root = name.find("/src/").map_or(source_root, |index| &name[..index + 5]);
                     folder = name.rsplit_once('/').map_or("", |(folder, _)| folder);
                     exists(name)
                 } else if is_architecture && name.ends_with(".rs") {
@@ -53,8 +54,8 @@ fn paths(files: &[File]) -> Vec<Finding> {
                     true
                 };
                 if !is_known {
-                    let what = format!("correct `{name}`: there is no such file or folder.");
-                    findings.push(Finding::at(document, number, what));
+                    let advice = format!("correct `{name}`: there is no such file or folder.");
+                    findings.push(Finding::at(document, number, advice));
                 }
             }
         }
@@ -62,7 +63,7 @@ fn paths(files: &[File]) -> Vec<Finding> {
     findings
 }
 
-fn dependencies(files: &[File], outside: &BTreeSet<String>) -> Vec<Finding> {
+fn dependencies(files: &[File], external: &BTreeSet<String>) -> Vec<Finding> {
     let Some(table) = named(files, DEPENDENCIES) else {
         return vec![Finding::of(
             DEPENDENCIES,
@@ -76,12 +77,12 @@ fn dependencies(files: &[File], outside: &BTreeSet<String>) -> Vec<Finding> {
         .lines()
         .filter_map(|(number, line)| Some((row(line)?, number)))
         .collect();
-    let wanted: BTreeSet<&str> = outside
+    let required: BTreeSet<&str> = external
         .iter()
         .map(String::as_str)
         .chain(workspace_dependencies)
         .collect();
-    let missing = wanted
+    let missing = required
         .iter()
         .filter(|name| !rows.contains_key(*name))
         .map(|name| {
@@ -92,7 +93,7 @@ fn dependencies(files: &[File], outside: &BTreeSet<String>) -> Vec<Finding> {
         });
     let stale = rows
         .iter()
-        .filter(|(name, _)| !wanted.contains(*name))
+        .filter(|(name, _)| !required.contains(*name))
         .map(|(name, number)| {
             Finding::at(
                 table,
@@ -103,7 +104,7 @@ fn dependencies(files: &[File], outside: &BTreeSet<String>) -> Vec<Finding> {
     missing.chain(stale).collect()
 }
 
-/// Reads the name in the first cell of a row such as ``| `serde` | ...``.
+/// Returns the name in the first cell of a table row such as ``| `serde` | ...``.
 fn row(line: &str) -> Option<&str> {
     line.strip_prefix("| `")?.split('`').next()
 }
@@ -151,7 +152,7 @@ fn errors(files: &[File]) -> Vec<Finding> {
         .filter_map(page)
         .filter(|page| codes(page).len() == 1)
         .collect();
-    let unwritten =
+    let undocumented =
         used.iter()
             .filter(|(code, _)| !pages.contains(*code))
             .map(|(code, (file, number))| {
@@ -172,7 +173,7 @@ fn errors(files: &[File]) -> Vec<Finding> {
                 format!("delete it or raise {code} somewhere: no code names it."),
             )
         });
-    unwritten.chain(unused).collect()
+    undocumented.chain(unused).collect()
 }
 
 /// Finds the error codes (`MU` and four digits) that occur as whole words in `line`.
@@ -196,10 +197,10 @@ fn readme(files: &[File]) -> Vec<Finding> {
     if lines <= README_LINES_MAX {
         return Vec::new();
     }
-    let what = format!(
+    let advice = format!(
         "move something to docs: it has {lines} lines, and {README_LINES_MAX} is the most."
     );
-    vec![Finding::at(readme, README_LINES_MAX + 1, what)]
+    vec![Finding::at(readme, README_LINES_MAX + 1, advice)]
 }
 
 fn named<'a>(files: &'a [File], path: &str) -> Option<&'a File> {
@@ -217,17 +218,17 @@ mod tests {
         format!("{}{number:04}", concat!("M", "U"))
     }
 
-    fn found(files: &[(&str, &str)], outside: &[&str]) -> Vec<String> {
-        let whole = [(README, "# Muster\n"), (DEPENDENCIES, TABLE)];
-        let given = |path: &str| files.iter().any(|(other, _)| *other == path);
-        let kept = whole.iter().filter(|(path, _)| !given(path));
+    fn found(files: &[(&str, &str)], external: &[&str]) -> Vec<String> {
+        let default_files = [(README, "# Muster\n"), (DEPENDENCIES, TABLE)];
+        let is_overridden = |path: &str| files.iter().any(|(other, _)| *other == path);
+        let remaining_defaults = default_files.iter().filter(|(path, _)| !is_overridden(path));
         let file = |(path, text): &(&str, &str)| File {
             path: (*path).to_owned(),
             text: (*text).to_owned(),
         };
-        let files: Vec<File> = files.iter().chain(kept).map(file).collect();
-        let outside = outside.iter().map(|name| (*name).to_owned()).collect();
-        check(&files, &outside)
+        let files: Vec<File> = files.iter().chain(remaining_defaults).map(file).collect();
+        let external = external.iter().map(|name| (*name).to_owned()).collect();
+        check(&files, &external)
             .iter()
             .map(Finding::to_string)
             .collect()
@@ -240,10 +241,10 @@ mod tests {
 
     #[test]
     fn a_dependency_without_a_reason_is_found() {
-        let why = "DEPENDENCIES.md: add a row for `left-pad` that says why it is here, or drop the dependency.";
-        assert_eq!(found(&[], &["left-pad", "serde"]), [why]);
+        let expected = "DEPENDENCIES.md: add a row for `left-pad` that says why it is here, or drop the dependency.";
+        assert_eq!(found(&[], &["left-pad", "serde"]), [expected]);
         let manifest = "[workspace]\n\n[workspace.dependencies]\nmuster-proto = { path = \"p\" }\nleft-pad = \"1\"\n\n[profile.dev]\nx = 1\n";
-        assert_eq!(found(&[("Cargo.toml", manifest)], &["serde"]), [why]);
+        assert_eq!(found(&[("Cargo.toml", manifest)], &["serde"]), [expected]);
     }
 
     #[test]
@@ -304,9 +305,9 @@ mod tests {
 
     #[test]
     fn the_front_page_stays_short() {
-        let long = "line\n".repeat(README_LINES_MAX + 1);
+        let long_readme = "line\n".repeat(README_LINES_MAX + 1);
         assert_eq!(
-            found(&[(README, &long)], &["serde"]),
+            found(&[(README, &long_readme)], &["serde"]),
             ["README.md:121: move something to docs: it has 121 lines, and 120 is the most."]
         );
     }

@@ -1,7 +1,7 @@
 //! Checks that `cargo run` and the tests enable the same features of every shared dependency.
 //!
-//! Cargo resolves features for the selected packages only. If one feature of one package differs,
-//! the tests compile that package again, along with everything that depends on it.
+//! Cargo resolves features only for the selected packages. If a dependency's features differ
+//! between two builds, cargo compiles it twice, along with everything that depends on it.
 
 use std::collections::BTreeSet;
 
@@ -10,17 +10,17 @@ use anyhow::{Result, ensure};
 use super::Finding;
 use crate::{cargo, suite};
 
-/// Finds the packages that a build of the whole workspace cannot reuse from a smaller build.
+/// Reports dependencies whose features differ between a single-package build and a workspace build.
 pub fn check() -> Result<Vec<Finding>> {
     let workspace = resolve(&["--workspace"])?;
-    let program = resolve(&["--package", "muster", "--edges", "no-dev"])?;
-    let one_crate = resolve(&["--package", suite::EXTENSION])?;
-    let mut findings = compare("crates/muster/Cargo.toml", &program, &workspace);
-    findings.extend(compare("crates/python/Cargo.toml", &one_crate, &workspace));
+    let binary_build = resolve(&["--package", "muster", "--edges", "no-dev"])?;
+    let extension_build = resolve(&["--package", suite::EXTENSION])?;
+    let mut findings = compare("crates/muster/Cargo.toml", &binary_build, &workspace);
+    findings.extend(compare("crates/python/Cargo.toml", &extension_build, &workspace));
     Ok(findings)
 }
 
-/// Returns a line with the name, version and features of each package in a build.
+/// Lists the packages in a build, one per line, with name, version and features.
 fn resolve(selection: &[&str]) -> Result<String> {
     let mut tree = cargo::command(&["tree", "--prefix", "none", "--format", "{p} [{f}]"]);
     let output = tree.args(["--color", "never"]).args(selection).output()?;
@@ -32,17 +32,17 @@ fn resolve(selection: &[&str]) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?.replace(" (*)", ""))
 }
 
-fn compare(manifest: &str, part: &str, workspace: &str) -> Vec<Finding> {
+fn compare(manifest: &str, partial_build: &str, workspace: &str) -> Vec<Finding> {
     let workspace: BTreeSet<&str> = workspace.lines().collect();
-    let advise = |package| {
+    let to_finding = |package| {
         let advice = format!(
             "enable the features that the workspace adds to {package}, or it is compiled twice."
         );
         Finding::of(manifest, advice)
     };
-    part.lines()
+    partial_build.lines()
         .filter(|line| !workspace.contains(line))
-        .map(advise)
+        .map(to_finding)
         .collect()
 }
 

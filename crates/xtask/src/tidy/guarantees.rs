@@ -26,25 +26,25 @@ pub fn check(files: &[File]) -> Vec<Finding> {
 
     let mut findings = Vec::new();
     for (number, id, cell) in &rows {
-        let named: Vec<&str> = cell.split('`').skip(1).step_by(2).collect();
-        if named.is_empty() {
+        let test_names: Vec<&str> = cell.split('`').skip(1).step_by(2).collect();
+        if test_names.is_empty() {
             findings.push(Finding::at(page, *number, format!("name a test of {id}.")));
         }
-        for name in named.into_iter().filter(|name| !tests.contains(name)) {
-            let what = format!("correct `{name}`: there is no such test.");
-            findings.push(Finding::at(page, *number, what));
+        for name in test_names.into_iter().filter(|name| !tests.contains(name)) {
+            let advice = format!("correct `{name}`: there is no such test.");
+            findings.push(Finding::at(page, *number, advice));
         }
     }
     for file in files {
         for (number, id) in citations(file).filter(|(_, id)| !ids.contains(id)) {
-            let what = format!("add {id} to {PAGE}, or cite a guarantee that stands there.");
-            findings.push(Finding::at(file, number, what));
+            let advice = format!("add {id} to {PAGE}, or cite a guarantee that stands there.");
+            findings.push(Finding::at(file, number, advice));
         }
     }
     findings
 }
 
-/// Returns whether a word is a letter and a number, such as `M1` or `C10`.
+/// Returns whether a word is a guarantee ID, such as `M1` or `C10`.
 fn is_id(word: &str) -> bool {
     let digits = word.strip_prefix(|letter: char| "CDFMPQTUVWX".contains(letter));
     digits.is_some_and(|digits| {
@@ -52,13 +52,14 @@ fn is_id(word: &str) -> bool {
     })
 }
 
-/// Returns the guarantees that a document or the comments of a source file name, with their lines.
+/// Returns the guarantee IDs, with line numbers, that occur in a Markdown file or in a source
+/// file's comments.
 fn citations(file: &File) -> impl Iterator<Item = (usize, &str)> {
     let is_document = file.path.ends_with(".md");
-    let mark = if file.is_rust() { "//" } else { "#" };
+    let comment_prefix = if file.is_rust() { "//" } else { "#" };
     let has_comments = file.is_rust() || file.path.ends_with(".py");
     let texts = file.lines().filter_map(move |(number, line)| {
-        let comment = has_comments.then(|| line.trim_start().strip_prefix(mark));
+        let comment = has_comments.then(|| line.trim_start().strip_prefix(comment_prefix));
         Some((number, comment.flatten().or(is_document.then_some(line))?))
     });
     texts.flat_map(|(number, text)| {
@@ -67,7 +68,7 @@ fn citations(file: &File) -> impl Iterator<Item = (usize, &str)> {
     })
 }
 
-/// Returns the names of the test functions of a source file.
+/// Returns the names of a source file's test functions.
 fn tests(file: &File) -> Vec<&str> {
     let name = |line| {
         let rest: &str = str::trim_start(line).trim_start_matches("async ");
@@ -76,16 +77,16 @@ fn tests(file: &File) -> Vec<&str> {
             .next()
     };
     let mut lines = file.lines().map(|(_, line)| line);
-    let mut found = Vec::new();
+    let mut names = Vec::new();
     while let Some(line) = lines.next() {
         let line = line.trim_start();
         if file.is_rust() && line.starts_with("#[") && line.contains("test]") {
-            found.extend(lines.by_ref().find_map(name));
+            names.extend(lines.by_ref().find_map(name));
         } else if file.path.ends_with(".py") && line.starts_with("def test_") {
-            found.extend(name(line));
+            names.extend(name(line));
         }
     }
-    found
+    names
 }
 
 #[cfg(test)]
@@ -106,16 +107,16 @@ mod tests {
     #[test]
     fn a_guarantee_names_a_test_that_exists() {
         let source = "#[tokio::test]\nasync fn kept() {}\nfn helper() {}\n";
-        let kept = "| M1 | Nothing is lost. | `kept` |";
-        assert_eq!(found(kept, "tests/src/a.rs", source), [""; 0]);
-        let gone = "| M1 | Nothing is lost. | `helper` |";
+        let valid_row = "| M1 | Nothing is lost. | `kept` |";
+        assert_eq!(found(valid_row, "tests/src/a.rs", source), [""; 0]);
+        let row_with_unknown_test = "| M1 | Nothing is lost. | `helper` |";
         assert_eq!(
-            found(gone, "tests/src/a.rs", source),
+            found(row_with_unknown_test, "tests/src/a.rs", source),
             ["docs/reference/guarantees.md:3: correct `helper`: there is no such test."]
         );
-        let none = "| M1 | Nothing is lost. | |";
+        let row_without_test = "| M1 | Nothing is lost. | |";
         assert_eq!(
-            found(none, "tests/src/a.rs", source),
+            found(row_without_test, "tests/src/a.rs", source),
             ["docs/reference/guarantees.md:3: name a test of M1."]
         );
     }

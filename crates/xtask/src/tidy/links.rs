@@ -1,4 +1,5 @@
-//! Checks the links of all Markdown files, and that the book lists each of its pages.
+//! Checks the relative links in all Markdown files, and that every page of the book (`docs/`) is
+//! listed in its `SUMMARY.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -22,7 +23,7 @@ pub fn check(files: &[File], root: &Path) -> Vec<Finding> {
         for (line, link) in page.links.iter().filter(|(_, link)| !link.contains(':')) {
             let (relative, anchor) = link.split_once('#').unwrap_or((link, ""));
             let path = resolve(&file.path, relative);
-            let fault = match pages.get(path.as_str()) {
+            let problem = match pages.get(path.as_str()) {
                 _ if file.path.starts_with(BOOK) && !path.starts_with(BOOK) => {
                     Some("it leaves the book; name the path without a link")
                 }
@@ -30,8 +31,8 @@ pub fn check(files: &[File], root: &Path) -> Vec<Finding> {
                     .then_some("there is no such heading"),
                 None => (!root.join(&path).exists()).then_some("there is no such file"),
             };
-            let what = fault.map(|fault| format!("correct the link {link}: {fault}."));
-            findings.extend(what.map(|what| Finding::at(file, *line, what)));
+            let advice = problem.map(|problem| format!("correct the link {link}: {problem}."));
+            findings.extend(advice.map(|advice| Finding::at(file, *line, advice)));
             listed.extend((file.path == SUMMARY).then_some(path));
         }
     }
@@ -42,7 +43,7 @@ pub fn check(files: &[File], root: &Path) -> Vec<Finding> {
     findings
 }
 
-/// The links of a page with their lines, and the anchors of its headings.
+/// A page's links with their line numbers, and its heading anchors.
 #[derive(Default)]
 struct Page {
     links: Vec<(usize, String)>,
@@ -56,8 +57,8 @@ impl Page {
             if let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = &event {
                 let line = text[..range.start].matches('\n').count() + 1;
                 page.links.push((line, dest_url.to_string()));
-            } else if let Event::Text(words) | Event::Code(words) = &event {
-                heading.push_str(words);
+            } else if let Event::Text(fragment) | Event::Code(fragment) = &event {
+                heading.push_str(fragment);
             } else if let Event::Start(Tag::Heading { .. }) = event {
                 heading.clear();
             } else if let Event::End(TagEnd::Heading(_)) = event {
@@ -70,7 +71,7 @@ impl Page {
     }
 }
 
-/// Returns the path that a relative link in the file `from` leads to.
+/// Resolves a relative link in the file `from` to a path from the workspace root.
 fn resolve(from: &str, relative: &str) -> String {
     let mut parts: Vec<&str> = from.split('/').collect();
     if !relative.is_empty() {
@@ -106,10 +107,10 @@ mod tests {
         });
         let root = tempfile::tempdir().unwrap();
 
-        let found = check(&files, root.path());
+        let findings = check(&files, root.path());
 
         assert_eq!(
-            found.iter().map(Finding::to_string).collect::<Vec<_>>(),
+            findings.iter().map(Finding::to_string).collect::<Vec<_>>(),
             [
                 "docs/a.md:2: correct the link b.md#gone: there is no such heading.",
                 "docs/a.md:3: correct the link gone.png: there is no such file.",

@@ -1,9 +1,9 @@
-//! Finds tests that leave out checks without recording a skip.
+//! Finds tests that return early without recording a skip, and would therefore pass silently.
 
 use super::{File, Finding};
 
-/// The calls that record a skip. A test helper that wraps one of these calls is named
-/// `..._or_skip`.
+/// The calls that record a skip. Test helpers that wrap them are named `..._or_skip`, so that they
+/// match too.
 const RECORDING_CALLS: [&str; 4] = [
     "skip(",
     "require_root(",
@@ -13,19 +13,20 @@ const RECORDING_CALLS: [&str; 4] = [
 /// How many lines above a `return` are searched for one of `RECORDING_CALLS`.
 const CONDITION_LINES: usize = 4;
 
-/// Reports each early `return` from a Rust test that no recorded skip precedes.
+/// Reports each early `return` in a Rust test that is not preceded by a recorded skip.
 pub fn check(file: &File) -> Vec<Finding> {
     if !file.is_rust() {
         return Vec::new();
     }
     let lines: Vec<&str> = file.text.lines().collect();
     let mut findings = Vec::new();
-    // The line that closes the current test, as rustfmt indents it.
+    // The expected closing line of the current test. This relies on rustfmt's indentation.
     let mut test_end = None;
     for (index, line) in lines.iter().enumerate() {
         let code = line.trim_start();
         if code == "#[test]" || code.starts_with("#[tokio::test") {
-            // A function marked "Not a test" is the entry point of a helper process.
+            // Ignore functions whose doc comment says "Not a test", which are entry points of
+            // helper processes.
             let mut comment = lines[..index]
                 .iter()
                 .rev()
@@ -37,15 +38,16 @@ pub fn check(file: &File) -> Vec<Finding> {
         } else if test_end.is_some() && leaves_test(code) {
             let condition = lines[index.saturating_sub(CONDITION_LINES)..=index].concat();
             if !RECORDING_CALLS.iter().any(|call| condition.contains(call)) {
-                let what = "this ends a test early: record the skip with muster_testkit (tests/README.md).";
-                findings.push(Finding::at(file, index + 1, what));
+                let advice = "this ends a test early: record the skip with muster_testkit (tests/README.md).";
+                findings.push(Finding::at(file, index + 1, advice));
             }
         }
     }
     findings
 }
 
-/// Returns whether a line returns without a value, or prints a skip. Closures return values.
+/// Returns whether a line is a bare `return`, or prints "skip" with `println!` or `eprintln!`. A
+/// `return` with a value is assumed to be inside a closure.
 fn leaves_test(code: &str) -> bool {
     let call = code.trim_start_matches("return ").trim_start_matches('e');
     code == "return;" || code.ends_with("else { return };") || call.starts_with("println!(\"skip")

@@ -1,4 +1,5 @@
-//! Searches source files line by line for forbidden text.
+//! Line-based checks on source files: forbidden constructs, file length and naming, hard-coded home
+//! directories, and IO in the pure (IO-free) crates.
 
 use super::{File, Finding, dependencies};
 
@@ -25,7 +26,7 @@ const FORBIDDEN: [(&str, &str); 4] = [
     ),
 ];
 
-/// Names that a crate without IO may not use outside its tests.
+/// Names that a pure crate may use only in its tests, each with advice.
 const IO_NAMES: [(&str, &str); 5] = [
     (
         "std::fs",
@@ -49,7 +50,7 @@ const IO_NAMES: [(&str, &str); 5] = [
 /// Prefixes of home directories, whose paths are valid on one machine only.
 const HOMES: [&str; 2] = [concat!("/ho", "me/"), concat!("/ro", "ot/")];
 
-/// Checks one file against the rules of its kind.
+/// Runs all checks that apply to `file`.
 pub fn check(file: &File) -> Vec<Finding> {
     let mut findings = homes(file);
     if file.is_rust() {
@@ -82,10 +83,10 @@ fn shape(file: &File) -> Vec<Finding> {
     }
     let lines = file.text.lines().count();
     if lines > LINES_MAX {
-        let what = format!(
+        let advice = format!(
             "split it by family of inputs: it has {lines} lines, and {LINES_MAX} is the most."
         );
-        findings.push(Finding::at(file, LINES_MAX + 1, what));
+        findings.push(Finding::at(file, LINES_MAX + 1, advice));
     }
     findings
 }
@@ -113,8 +114,8 @@ fn tuple_parameters(file: &File) -> Vec<Finding> {
     for (number, line) in file.lines().filter(|(_, line)| !is_comment(line)) {
         is_signature |= begins_function(line);
         if is_signature && line.contains(": (") && !line.contains(": ()") {
-            let what = "pass the parts of this tuple as parameters, or give its type a name.";
-            findings.push(Finding::at(file, number, what));
+            let advice = "pass the parts of this tuple as parameters, or give its type a name.";
+            findings.push(Finding::at(file, number, advice));
         }
         is_signature &= !line.ends_with(['{', '}', ';']);
     }
@@ -133,9 +134,9 @@ fn homes(file: &File) -> Vec<Finding> {
     file.lines()
         .filter_map(|(number, line)| hit(line).map(|home| (number, home)))
         .map(|(number, home)| {
-            let what =
+            let advice =
                 format!("remove the path below {home}: no committed file names a home directory.");
-            Finding::at(file, number, what)
+            Finding::at(file, number, advice)
         })
         .collect()
 }
@@ -144,7 +145,7 @@ fn homes(file: &File) -> Vec<Finding> {
 fn starts_path(line: &str, folder: &str) -> bool {
     let is_inside = |c: char| c.is_ascii_alphanumeric() || "_-.}".contains(c);
     line.match_indices(folder)
-        .any(|(at, _)| !line[..at].ends_with(is_inside))
+        .any(|(index, _)| !line[..index].ends_with(is_inside))
 }
 
 fn find_io_names(file: &File) -> Vec<Finding> {
@@ -161,11 +162,11 @@ fn find_io_names(file: &File) -> Vec<Finding> {
     findings
 }
 
-/// Tells whether a path is code of a crate without IO, and not a file of its tests.
+/// Returns whether `path` is a non-test source file in a pure crate.
 fn is_pure(path: &str) -> bool {
     let mut parts = path.split('/');
-    let crate_of = (parts.next(), parts.next(), parts.next());
-    let (Some("crates"), Some(name), Some("src")) = crate_of else {
+    let leading_parts = (parts.next(), parts.next(), parts.next());
+    let (Some("crates"), Some(name), Some("src")) = leading_parts else {
         return false;
     };
     let is_test = |part: &str| part == "tests" || part == "tests.rs" || part.ends_with("_tests.rs");
@@ -175,23 +176,23 @@ fn is_pure(path: &str) -> bool {
 /// Returns the numbered lines outside comments and `#[cfg(test)]` items. Relies on rustfmt's
 /// indentation to find the end of an item.
 fn production(file: &File) -> Vec<(usize, &str)> {
-    let mut kept = Vec::new();
+    let mut code_lines = Vec::new();
     let mut lines = file.lines();
     while let Some((number, line)) = lines.next() {
         if line.trim_start().starts_with("#[cfg(test)]") {
             let indent = line.len() - line.trim_start().len();
-            let closes = |line: &str| {
-                let own = line.len() - line.trim_start().len() == indent;
-                own && (line.ends_with(';')
+            let ends_item = |line: &str| {
+                let has_same_indent = line.len() - line.trim_start().len() == indent;
+                has_same_indent && (line.ends_with(';')
                     || line.trim_start().starts_with('}')
                     || line.ends_with('}'))
             };
-            lines.by_ref().find(|(_, line)| closes(line));
+            lines.by_ref().find(|(_, line)| ends_item(line));
         } else if !is_comment(line) {
-            kept.push((number, line));
+            code_lines.push((number, line));
         }
     }
-    kept
+    code_lines
 }
 
 fn is_comment(line: &str) -> bool {
@@ -237,8 +238,8 @@ mod tests {
     #[test]
     fn a_tuple_parameter_is_found_with_its_line() {
         let one_line = "pub(crate) async fn a((b, c): (u8, u8)) {}\n";
-        let several = "fn a(\n    b: u8,\n    pair: (u8, u8),\n) {\n}\n";
-        for (text, line) in [(one_line, 1), (several, 3)] {
+        let multi_line = "fn a(\n    b: u8,\n    pair: (u8, u8),\n) {\n}\n";
+        for (text, line) in [(one_line, 1), (multi_line, 3)] {
             let found = found("tests/src/a.rs", text);
             assert_eq!(found.len(), 1, "{found:?}");
             let start = format!("tests/src/a.rs:{line}: pass the parts");

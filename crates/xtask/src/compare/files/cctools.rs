@@ -1,4 +1,5 @@
-//! Measures Work Queue and TaskVine, both driven by `makeflow` with one rule per task.
+//! Runs the file transfer benchmark on Work Queue and TaskVine, both driven by `makeflow` with one
+//! rule per task.
 //!
 //! Work Queue comes from Debian's package. Debian does not package TaskVine, so it is measured only
 //! if `vine_worker` is in `PATH`, next to a `makeflow` of the same release. The cctools sources
@@ -23,30 +24,30 @@ use super::Taken;
 use super::load::{FileLoad, input, output};
 use crate::clock::Stopwatch;
 
-/// The manager, and the processes between it and the workers.
+/// Which system to run, and in which topology.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Tree {
-    /// Work Queue, all workers under the manager.
+    /// Work Queue, with all workers connected to the manager.
     Direct,
-    /// Work Queue, a foreman for each site.
+    /// Work Queue, with one foreman per site.
     Foremen,
-    /// TaskVine, all workers under the manager.
+    /// TaskVine, with all workers connected to the manager.
     TaskVine,
 }
 
 /// Installs Work Queue if it is missing and this user is root.
 pub fn prepare_work_queue() -> Result<()> {
     work_queue::prepare()?;
-    let first = folder_of("makeflow")?;
+    let makeflow_dir = folder_of("makeflow")?;
     ensure!(
-        !first.join("vine_worker").is_file(),
+        !makeflow_dir.join("vine_worker").is_file(),
         "{} is before Debian's makeflow in the path, and belongs behind it",
-        first.display()
+        makeflow_dir.display()
     );
     NetworkNamespace::new().map(drop)
 }
 
-/// Looks for TaskVine.
+/// Checks that TaskVine is installed.
 pub fn prepare_task_vine() -> Result<()> {
     let makeflow = vine_folder()?.join("makeflow");
     let help = Command::new(&makeflow).arg("--help").output();
@@ -82,7 +83,7 @@ impl Tree {
         }
     }
 
-    /// Returns the file to which the manager writes the bytes that it has sent.
+    /// Returns the path of the manager's statistics log.
     fn log(self) -> &'static str {
         match self {
             Self::Direct | Self::Foremen => "flow.mf.wqlog",
@@ -92,13 +93,13 @@ impl Tree {
 }
 
 /// Times the workload from the moment all workers have connected until makeflow has every output.
-pub fn measure(load: &FileLoad, folder: &Path, tree: Tree) -> Result<Taken> {
+pub fn measure(load: &FileLoad, folder: &Path, topology: Tree) -> Result<Taken> {
     let work = folder.join("work");
-    fs::write(work.join("flow.mf"), rules(load, tree.startup_delay_s()))?;
+    fs::write(work.join("flow.mf"), rules(load, topology.startup_delay_s()))?;
     let namespace = NetworkNamespace::new()?;
-    let mut manager = namespace.start(&work, &words(&manager(tree)?))?;
+    let mut manager = namespace.start(&work, &words(&manager(topology)?))?;
     let port = manager.after("listening for workers on port ")?;
-    let (between, ports) = match tree {
+    let (foreman_processes, ports) = match topology {
         Tree::Direct | Tree::TaskVine => (Vec::new(), vec![port]),
         Tree::Foremen => foremen(&namespace, load, folder, &port)?,
     };
@@ -107,25 +108,26 @@ pub fn measure(load: &FileLoad, folder: &Path, tree: Tree) -> Result<Taken> {
         let home = folder.join(format!("worker.{number}"));
         fs::create_dir(&home)?;
         let port = &ports[(number / load.workers) as usize % ports.len()];
-        workers.push(namespace.start(&home, &words(&worker(tree, port)?))?);
+        workers.push(namespace.start(&home, &words(&worker(topology, port)?))?);
     }
-    let mut heard = workers.iter_mut();
-    heard.try_for_each(|worker| worker.after("connected to manager").map(drop))?;
+    let mut pending_workers = workers.iter_mut();
+    pending_workers.try_for_each(|worker| worker.after("connected to manager").map(drop))?;
     manager.after("job 1 completed")?;
-    let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
     manager.finish().context("makeflow")?;
-    let seconds = watch.elapsed().as_secs_f64();
-    drop((workers, between));
-    let log = fs::read_to_string(work.join(tree.log()));
+    let seconds = stopwatch.elapsed().as_secs_f64();
+    drop((workers, foreman_processes));
+    let log = fs::read_to_string(work.join(topology.log()));
     let sent = bytes_sent(&log.context("the manager has left no log")?)?;
-    let due = load.sites * load.shared_bytes + load.tasks * load.own_bytes;
+    let required_bytes = load.sites * load.shared_bytes + load.tasks * load.own_bytes;
     Ok(Taken {
         seconds,
-        sent: Some(sent as f64 / due as f64),
+        sent: Some(sent as f64 / required_bytes as f64),
     })
 }
 
-/// Reads the last `bytes_sent` of a manager's log, whose first line names the columns after a `#`.
+/// Returns the last value in the `bytes_sent` column of a manager's log. The log's first line is
+/// `#` followed by the column names.
 fn bytes_sent(log: &str) -> Result<u64> {
     let mut names = log.lines().next().unwrap_or_default().split_whitespace();
     let column = names.position(|name| name == "bytes_sent");
@@ -154,8 +156,8 @@ fn foremen(
     Ok((foremen, ports))
 }
 
-fn manager(tree: Tree) -> Result<Vec<String>> {
-    let (makeflow, kind) = match tree {
+fn manager(topology: Tree) -> Result<Vec<String>> {
+    let (makeflow, kind) = match topology {
         Tree::Direct | Tree::Foremen => ("makeflow".to_owned(), "wq"),
         Tree::TaskVine => (vine_program("makeflow")?, "vine"),
     };
@@ -164,8 +166,8 @@ fn manager(tree: Tree) -> Result<Vec<String>> {
         .into())
 }
 
-fn worker(tree: Tree, port: &str) -> Result<Vec<String>> {
-    let worker = match tree {
+fn worker(topology: Tree, port: &str) -> Result<Vec<String>> {
+    let worker = match topology {
         Tree::Direct | Tree::Foremen => "work_queue_worker".to_owned(),
         Tree::TaskVine => vine_program("vine_worker")?,
     };
@@ -197,11 +199,11 @@ fn rules(load: &FileLoad, startup_delay_s: u64) -> String {
     let mut text =
         format!("CORES=1\nMEMORY=10\nDISK=10\nready:\n\tsleep {startup_delay_s} && echo > ready\n");
     for task in 1..=load.tasks {
-        let (out, own) = (output(task), input(task));
+        let (output_name, input_name) = (output(task), input(task));
         let command = load.command(&task.to_string());
         let _ = write!(
             text,
-            "{out}: {} {own} ready\n\t{command}\n",
+            "{output_name}: {} {input_name} ready\n\t{command}\n",
             FileLoad::SHARED
         );
     }

@@ -1,4 +1,5 @@
-//! The baseline: only runs the tasks and makes the file copies that a hierarchy would make.
+//! The baseline for the file transfer benchmark. It runs the tasks, and copies their files between
+//! directories that stand for the master, the sites and the workers.
 
 use std::fs;
 use std::num::NonZero;
@@ -16,7 +17,7 @@ use crate::clock::Stopwatch;
 /// The tool that copies a file.
 #[derive(Clone, Copy)]
 pub enum Tool {
-    /// The program `cp`, once for each file, as in a shell.
+    /// One `cp` process per file.
     Program,
     /// `fs::copy`, called in this process.
     Call,
@@ -51,7 +52,7 @@ pub fn measure(load: &FileLoad, folder: &Path, tool: Tool) -> Result<Taken> {
         fresh(&hierarchy.site(site))?;
     }
     fresh(&hierarchy.master())?;
-    let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
     let shared = Path::new(FileLoad::SHARED);
     let work = folder.join("work");
     in_parallel(cores(), load.sites, |site| {
@@ -65,7 +66,7 @@ pub fn measure(load: &FileLoad, folder: &Path, tool: Tool) -> Result<Taken> {
         hierarchy.run(task % workers, task + 1)
     })?;
     Ok(Taken {
-        seconds: watch.elapsed().as_secs_f64(),
+        seconds: stopwatch.elapsed().as_secs_f64(),
         sent: None,
     })
 }
@@ -87,8 +88,8 @@ impl Hierarchy<'_> {
         shell.args(["-c", &self.load.command(&task.to_string())]);
         run_program(shell.current_dir(&sandbox))?;
         let master = self.master();
-        let up = [&sandbox, &worker_folder, &site, &master, &work];
-        self.copy_through(&output(task), up)?;
+        let return_path = [&sandbox, &worker_folder, &site, &master, &work];
+        self.copy_through(&output(task), return_path)?;
         Ok(fs::remove_dir_all(&sandbox)?)
     }
 

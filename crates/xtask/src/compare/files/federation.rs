@@ -1,5 +1,5 @@
-//! Measures Muster: one `muster run` submits the whole workload to a running federation on
-//! loopback.
+//! Runs the file transfer benchmark on Muster. It starts a federation (a master, foremen and
+//! workers) on loopback, and submits the whole workload with one `muster run`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,18 +28,18 @@ struct Federation<'a> {
 pub fn measure(load: &FileLoad, folder: &Path) -> Result<Taken> {
     let federation = Federation::start(load, folder)?;
     let before = federation.sent()?;
-    let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
     let sites = federation.run()?;
-    let seconds = watch.elapsed().as_secs_f64();
+    let seconds = stopwatch.elapsed().as_secs_f64();
     let after = federation.sent()?;
-    let part = |(site, sent): (String, u64)| {
+    let sent_ratio = |(site, sent): (String, u64)| {
         let tasks = sites.get(&site).copied().unwrap_or(0);
         let sent = sent - before.get(&site).copied().unwrap_or(0);
         sent as f64 / (load.shared_bytes + tasks * load.own_bytes) as f64
     };
     Ok(Taken {
         seconds,
-        sent: after.into_iter().map(part).reduce(f64::max),
+        sent: after.into_iter().map(sent_ratio).reduce(f64::max),
     })
 }
 
@@ -56,11 +56,11 @@ impl<'a> Federation<'a> {
         let master = federation.master.clone();
         for site in 0..load.sites {
             let site = format!("site.{site}");
-            let words = ["foreman", "--site", &site, "--parent", &master];
-            let foreman = federation.listener(&site, &words)?;
+            let args = ["foreman", "--site", &site, "--parent", &master];
+            let foreman = federation.listener(&site, &args)?;
             for worker in 0..load.workers {
-                let words = ["worker", &foreman, "--site", &site, "--cores", "1"];
-                let mut command = federation.daemon(&format!("{site}.worker.{worker}"), &words)?;
+                let args = ["worker", &foreman, "--site", &site, "--cores", "1"];
+                let mut command = federation.daemon(&format!("{site}.worker.{worker}"), &args)?;
                 federation.processes.push(Process::start(&mut command)?);
             }
         }
@@ -76,9 +76,9 @@ impl<'a> Federation<'a> {
     }
 
     /// Starts a master or foreman, and returns its listening address.
-    fn listener(&mut self, name: &str, words: &[&str]) -> Result<String> {
+    fn listener(&mut self, name: &str, args: &[&str]) -> Result<String> {
         let file = self.folder.join(format!("{name}.port"));
-        let mut command = self.daemon(name, words)?;
+        let mut command = self.daemon(name, args)?;
         command
             .args(["--listen", "127.0.0.1:0", "--port-file"])
             .arg(&file);
@@ -92,9 +92,9 @@ impl<'a> Federation<'a> {
     }
 
     /// Returns the command for a daemon that exits when this process does.
-    fn daemon(&self, name: &str, words: &[&str]) -> Result<Command> {
+    fn daemon(&self, name: &str, args: &[&str]) -> Result<Command> {
         let log = fs::File::create(self.folder.join(format!("{name}.log")))?;
-        let mut command = self.muster(words);
+        let mut command = self.muster(args);
         command
             .arg("--state-dir")
             .arg(self.folder.join(name))
@@ -104,10 +104,10 @@ impl<'a> Federation<'a> {
         Ok(command)
     }
 
-    fn muster(&self, words: &[&str]) -> Command {
+    fn muster(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.load.muster);
         command
-            .args(words)
+            .args(args)
             .current_dir(self.folder.join("work"))
             .env("MUSTER_STATE", self.folder.join("state"))
             .env("MUSTER_KEYS", self.folder.join("keys"))
@@ -124,15 +124,15 @@ impl<'a> Federation<'a> {
     /// Runs all tasks, and returns how many ran at each site. Each task prints its site's name.
     fn run(&self) -> Result<BTreeMap<String, u64>> {
         let script = format!("{}; echo $MUSTER_SITE", self.load.command("{}"));
-        let numbers = format!("1-{}", self.load.tasks);
+        let task_range = format!("1-{}", self.load.tasks);
         let mut command = self.muster(&["run", "--quiet", "--master", &self.master]);
         command
-            .args(["--array", &numbers, "--input", FileLoad::SHARED])
+            .args(["--array", &task_range, "--input", FileLoad::SHARED])
             .args(["--input", "in.{}", "--output", "out.{}"])
             .args(["--", "sh", "-c", &script]);
-        let said = output_of(&mut command)?;
+        let stdout = output_of(&mut command)?;
         let mut sites = BTreeMap::new();
-        for site in said.lines() {
+        for site in stdout.lines() {
             *sites.entry(site.to_owned()).or_default() += 1;
         }
         ensure!(
@@ -148,8 +148,8 @@ impl<'a> Federation<'a> {
     }
 
     fn status(&self) -> Result<Value> {
-        let printed = output_of(&mut self.muster(&["status", "--json", "--master", &self.master]))?;
-        serde_json::from_str(printed.trim()).context("muster status printed no JSON")
+        let stdout = output_of(&mut self.muster(&["status", "--json", "--master", &self.master]))?;
+        serde_json::from_str(stdout.trim()).context("muster status printed no JSON")
     }
 }
 
@@ -168,12 +168,12 @@ fn sent(status: &Value) -> Result<BTreeMap<String, u64>> {
     );
     let links = status["links"].as_array().context("there are no links")?;
     let foremen = links.iter().filter(|link| link["role"] == "foreman");
-    let pair = |link: &Value| {
+    let site_and_bytes = |link: &Value| {
         let site = link["site"].as_str()?.to_owned();
         Some((site, link["sent_bytes"].as_u64()?))
     };
     foremen
-        .map(|link| pair(link).context("a link has no site or no bytes"))
+        .map(|link| site_and_bytes(link).context("a link has no site or no bytes"))
         .collect()
 }
 

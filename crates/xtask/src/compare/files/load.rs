@@ -1,4 +1,5 @@
-//! The files and tasks of a comparison: created once, linked for each run, and checked after it.
+//! The workload of the file transfer benchmark. Its inputs are generated once and hard-linked for
+//! each run, and its outputs are checked afterwards.
 
 use std::fs;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -6,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 
-/// The tasks, their files, and the sites.
+/// The workload's parameters.
 pub struct FileLoad {
     pub tasks: u64,
     pub shared_bytes: u64,
     /// The size of each task's own input, and of its output.
     pub own_bytes: u64,
     pub sites: u64,
-    /// Workers of each site, with one core each.
+    /// The number of single-core workers per site.
     pub workers: u64,
     /// The systems' scratch directory, under the target directory.
     pub scratch: PathBuf,
@@ -48,18 +49,18 @@ impl FileLoad {
         format!("tail -q -c {half} {shared} in.{task} > out.{task}")
     }
 
-    /// Fails unless `work` has the right output of every task.
+    /// Checks that `work` contains the correct output for every task.
     pub fn check(&self, work: &Path) -> Result<()> {
         let half = self.own_bytes / 2;
-        let mut wanted = end(&self.inputs().join(Self::SHARED), half)?;
-        let shared = wanted.len();
+        let mut expected = end(&self.inputs().join(Self::SHARED), half)?;
+        let shared_length = expected.len();
         for task in 1..=self.tasks {
-            wanted.truncate(shared);
-            wanted.extend(end(&self.inputs().join(input(task)), half)?);
+            expected.truncate(shared_length);
+            expected.extend(end(&self.inputs().join(input(task)), half)?);
             let path = work.join(output(task));
-            let found = fs::read(&path);
-            let found = found.with_context(|| format!("task {task} has no output"))?;
-            ensure!(found == wanted, "task {task} has a wrong output");
+            let actual = fs::read(&path);
+            let actual = actual.with_context(|| format!("task {task} has no output"))?;
+            ensure!(actual == expected, "task {task} has a wrong output");
         }
         Ok(())
     }
@@ -84,17 +85,17 @@ fn end(path: &Path, bytes: u64) -> Result<Vec<u8>> {
     let mut file = fs::File::open(path)?;
     let size = file.metadata()?.len();
     file.seek(SeekFrom::Start(size.saturating_sub(bytes)))?;
-    let mut found = Vec::new();
-    file.read_to_end(&mut found)?;
-    Ok(found)
+    let mut tail = Vec::new();
+    file.read_to_end(&mut tail)?;
+    Ok(tail)
 }
 
 /// Writes a file of random bytes.
 fn fill(path: &Path, bytes: u64) -> Result<()> {
     let mut file =
         fs::File::create_new(path).with_context(|| format!("{} cannot be made", path.display()))?;
-    let noise = fs::File::open("/dev/urandom")?;
-    io::copy(&mut noise.take(bytes), &mut file)?;
+    let random = fs::File::open("/dev/urandom")?;
+    io::copy(&mut random.take(bytes), &mut file)?;
     Ok(())
 }
 
@@ -137,8 +138,8 @@ pub mod tests {
         load.check(&work).unwrap();
         assert_eq!(fs::metadata(work.join("out.1")).unwrap().len(), 1024);
         fs::copy(work.join("out.1"), work.join("out.2")).unwrap();
-        let why = load.check(&work).unwrap_err();
-        assert_eq!(why.to_string(), "task 2 has a wrong output");
+        let error = load.check(&work).unwrap_err();
+        assert_eq!(error.to_string(), "task 2 has a wrong output");
         fs::remove_dir_all(&load.scratch).unwrap();
     }
 }

@@ -1,4 +1,5 @@
-//! Runs the comparison as an ordinary user, because systems behave differently for root.
+//! Reruns the file transfer benchmark as an unprivileged user, because the systems behave
+//! differently for root.
 
 use std::env;
 use std::ffi::OsStr;
@@ -12,10 +13,10 @@ use anyhow::{Context as _, Result};
 
 use crate::runner::unprivileged::NOBODY;
 
-/// The variable with the path of the binary, for a process that was started by [`again`].
+/// The environment variable through which [`again`] passes the `muster` binary's path.
 const BINARY: &str = "MUSTER_COMPARED_BINARY";
 
-/// Returns the binary to compare, in a process that was started by [`again`].
+/// Returns the `muster` binary's path if this process was started by [`again`].
 pub fn binary() -> Option<PathBuf> {
     env::var_os(BINARY).map(PathBuf::from)
 }
@@ -25,7 +26,8 @@ pub fn is_root() -> io::Result<bool> {
     Ok(fs::metadata("/proc/self")?.uid() == 0)
 }
 
-/// Runs this command again as an ordinary user, who owns `folder`. Returns whether it succeeded.
+/// Gives `folder` to the user `nobody`, and reruns the current command as that user. Returns
+/// whether it succeeded.
 pub fn again(muster: &Path, folder: &Path) -> Result<bool> {
     chown(folder, Some(NOBODY), Some(NOBODY))?;
     let status = Command::new(env::current_exe()?)
@@ -42,11 +44,12 @@ pub fn again(muster: &Path, folder: &Path) -> Result<bool> {
     Ok(status.success())
 }
 
-/// Asks the file system to place the contents of each folder in `folder` apart from the others.
+/// Asks ext4 to allocate each subdirectory of `folder` in a different block group (`chattr +T`).
 ///
-/// Without a journal, ext4 does not reuse recently freed inodes, which slows down the creation of files for the system that runs next.
+/// This keeps one run from slowing down the next: without a journal, ext4 skips recently freed
+/// inodes, which makes creating files near them slower.
 pub fn spread(folder: &Path) {
-    let words = [OsStr::new("+T"), folder.as_os_str()];
-    // Other file systems do not need this.
-    let _ = Command::new("chattr").args(words).output();
+    let args = [OsStr::new("+T"), folder.as_os_str()];
+    // Ignore errors, because other file systems neither support nor need the flag.
+    let _ = Command::new("chattr").args(args).output();
 }

@@ -28,19 +28,19 @@ pub fn format_table(load: &FileLoad, entries: &[Entry]) -> String {
         .iter()
         .find(|entry| entry.contender == Contender::Cp);
     for entry in entries {
-        let took = seconds(entry);
-        let part = cp.map_or_else(|| "-".to_owned(), |cp| format!("{:.2}", took / seconds(cp)));
-        let sent: Vec<f64> = entry.turns.iter().filter_map(|turn| turn.sent).collect();
+        let median_time = seconds(entry);
+        let ratio_to_cp = cp.map_or_else(|| "-".to_owned(), |cp| format!("{:.2}", median_time / seconds(cp)));
+        let sent: Vec<f64> = entry.turns.iter().filter_map(|round| round.sent).collect();
         let sent = match sent.as_slice() {
             [] => "-".to_owned(),
             sent => format!("{:.4}", median(sent)),
         };
         let name = entry.contender.name();
-        let end = match (entry.failed, entry.turns.len()) {
+        let failure_note = match (entry.failed, entry.turns.len()) {
             (false, _) => String::new(),
             (true, rounds) => format!("  failed after {rounds}"),
         };
-        let _ = writeln!(text, "{name:<22} {took:>8.2} {part:>7} {sent:>12}{end}");
+        let _ = writeln!(text, "{name:<22} {median_time:>8.2} {ratio_to_cp:>7} {sent:>12}{failure_note}");
     }
     let _ = write!(
         text,
@@ -50,14 +50,14 @@ pub fn format_table(load: &FileLoad, entries: &[Entry]) -> String {
          All run as an ordinary user. Muster's processes of a site are on one host and take files from each other.\n",
         cores()
     );
-    let makeflow = [
+    let makeflow_systems = [
         Contender::WorkQueue,
         Contender::WorkQueueForemen,
         Contender::TaskVine,
     ];
     if entries
         .iter()
-        .any(|entry| makeflow.contains(&entry.contender))
+        .any(|entry| makeflow_systems.contains(&entry.contender))
     {
         text.push_str(
             "Work Queue and TaskVine are driven by makeflow. Without foremen \
@@ -70,7 +70,7 @@ pub fn format_table(load: &FileLoad, entries: &[Entry]) -> String {
 }
 
 fn seconds(entry: &Entry) -> f64 {
-    let seconds: Vec<f64> = entry.turns.iter().map(|turn| turn.seconds).collect();
+    let seconds: Vec<f64> = entry.turns.iter().map(|round| round.seconds).collect();
     median(&seconds)
 }
 
@@ -83,8 +83,8 @@ mod tests {
     #[test]
     fn table_shows_time_relative_to_cp_and_bytes_sent() {
         let turns = |seconds: [f64; 3], sent: Option<f64>| {
-            let taken = |seconds| Taken { seconds, sent };
-            seconds.into_iter().map(taken).collect()
+            let measurement = |seconds| Taken { seconds, sent };
+            seconds.into_iter().map(measurement).collect()
         };
         let entries = [
             Entry {
