@@ -1,9 +1,9 @@
-//! The directory: the replicated state machine, the same on every replica.
+//! The directory: the key-value state that Raft replicates to every catalog replica.
 //!
-//! It has no clock and does not know the replicas. Leases end by a command that the leader
-//! proposes, and each command is applied at its position in the log. Every command has a reply,
-//! whatever its bytes, and every collection has a limit. Each change updates a hash of the state,
-//! so that replicas can compare (C7).
+//! The directory changes only by applying commands in log order, and it never reads a clock. Even a
+//! lease expires through a command, which the leader proposes. Every command gets a reply, even a
+//! malformed one, and every collection is bounded. Each change updates a hash of the state, so that
+//! replicas can detect divergence (guarantee C7).
 
 mod claims;
 mod keys;
@@ -36,7 +36,8 @@ pub const COMMAND_VERSION: u16 = 3;
 pub struct Proposal {
     /// The issuer of the command, as identified by its certificate.
     pub requester: Peer,
-    /// The command's id; none for [`CatalogCommand::OpenSession`] and for commands of the catalog itself.
+    /// Identifies the command so that a retry is not applied twice. `None` for
+    /// [`CatalogCommand::OpenSession`] and for commands that the catalog itself issues.
     pub id: Option<CommandId>,
     pub command: CatalogCommand,
 }
@@ -48,7 +49,7 @@ pub struct Directory {
     revision: Revision,
     items: BTreeMap<Key, Item>,
     sessions: BTreeMap<u64, Session>,
-    /// Sessions by their last use, to drop the least recent; derived from `sessions`.
+    /// `(log index of last use, session number)` for each entry in `sessions`, for LRU eviction.
     sessions_by_use: BTreeSet<(u64, u64)>,
     /// `sessions_by_use`, split by client.
     sessions_by_owner: BTreeMap<Peer, BTreeSet<(u64, u64)>>,
@@ -82,12 +83,12 @@ impl Default for Directory {
 impl Directory {
     /// Applies the command of the entry at `index` and returns its reply. Costs O(log items).
     pub fn apply(&mut self, index: u64, proposal: &Proposal) -> CommandReply {
-        let by = &proposal.requester;
+        let requester = &proposal.requester;
         match (proposal.id, &proposal.command) {
-            (_, CatalogCommand::OpenSession) => self.open_session(index, by),
-            (Some(op), command) => self.run_once(index, op, by, command),
-            // Only the catalog's own commands have no id, because they can be applied twice.
-            (None, command) if by.role == Role::Catalog => self.run_command(by, command),
+            (_, CatalogCommand::OpenSession) => self.open_session(index, requester),
+            (Some(command_id), command) => self.run_once(index, command_id, requester, command),
+            // Only the catalog's internal commands may omit the id, because they are idempotent.
+            (None, command) if requester.role == Role::Catalog => self.run_command(requester, command),
             (None, _) => CommandReply::Refused(Refusal::NotAllowed),
         }
     }
@@ -97,32 +98,33 @@ impl Directory {
         self.revision
     }
 
-    /// Returns the version of the command semantics. Beyond [`COMMAND_VERSION`] this release must stop.
+    /// Returns the version of the command semantics. The replica must halt if it is greater than
+    /// [`COMMAND_VERSION`].
     pub fn command_version(&self) -> u16 {
         self.command_version
     }
 
     /// Returns a hash of the whole state. Costs O(1).
     pub fn hash(&self) -> u64 {
-        let rest = [
+        let parts = [
             self.hash_sum,
             self.revision.0,
             u64::from(self.command_version),
         ];
-        hash_of(&rest)
+        hash_of(&parts)
     }
 
     pub fn get(&self, key: &Key) -> Option<&Item> {
         self.items.get(key)
     }
 
-    /// Returns the leased items: key, number of renewals and length of the lease.
+    /// Returns the key, renewal count and lease duration of each leased item.
     pub fn leases(&self) -> impl Iterator<Item = (&Key, u64, Span)> {
         let leased = |(key, item): (_, &Item)| item.lease.map(|lease| (key, item.renewals, lease));
         self.items.iter().filter_map(leased)
     }
 
-    fn run_command(&mut self, by: &Peer, command: &CatalogCommand) -> CommandReply {
+    fn run_command(&mut self, requester: &Peer, command: &CatalogCommand) -> CommandReply {
         if !command.is_within() {
             return CommandReply::Refused(Refusal::Malformed);
         }
@@ -132,41 +134,41 @@ impl Directory {
         if let CatalogCommand::Register { key, .. }
         | CatalogCommand::Renew { key, .. }
         | CatalogCommand::Remove { key } = command
-            && let Err(refusal) = self.check_unclaimed(by, key)
+            && let Err(refusal) = self.check_unclaimed(requester, key)
         {
             return CommandReply::Refused(refusal);
         }
-        let done = match command {
+        let result = match command {
             CatalogCommand::Claim {
                 key,
                 value,
                 lease,
                 claim,
                 replaces,
-            } => self.claim(by, key, value, *lease, claim, *replaces),
+            } => self.claim(requester, key, value, *lease, claim, *replaces),
             CatalogCommand::Release { key, master, epoch } => {
-                self.release(by, key, *master, *epoch)
+                self.release(requester, key, *master, *epoch)
             }
             CatalogCommand::SetPrimary {
                 master,
                 record,
                 expect,
-            } => self.set_primary(by, *master, record, *expect),
-            CatalogCommand::Register { key, value, lease } => self.register(by, key, value, *lease),
-            CatalogCommand::Renew { key, value } => self.renew(by, key, value.as_ref()),
-            CatalogCommand::Remove { key } => self.remove(by, key),
-            CatalogCommand::Invite { hash, grant, lease } => self.invite(by, hash, grant, *lease),
+            } => self.set_primary(requester, *master, record, *expect),
+            CatalogCommand::Register { key, value, lease } => self.register(requester, key, value, *lease),
+            CatalogCommand::Renew { key, value } => self.renew(requester, key, value.as_ref()),
+            CatalogCommand::Remove { key } => self.remove(requester, key),
+            CatalogCommand::Invite { hash, grant, lease } => self.invite(requester, hash, grant, *lease),
             CatalogCommand::Redeem { hash } => return self.redeem(hash),
             CatalogCommand::MoveReplica { node, addresses } => {
-                return self.move_member(by, *node, addresses);
+                return self.move_member(requester, *node, addresses);
             }
-            CatalogCommand::Put { key, value, expect } => self.put_setting(by, key, value, *expect),
-            CatalogCommand::Delete { key, expect } => self.delete(by, key, *expect),
-            CatalogCommand::SetCommandVersion { version } => self.set_command_version(by, *version),
-            CatalogCommand::Expire { key, renewals } => self.expire(by, key, *renewals),
+            CatalogCommand::Put { key, value, expect } => self.put_setting(requester, key, value, *expect),
+            CatalogCommand::Delete { key, expect } => self.delete(requester, key, *expect),
+            CatalogCommand::SetCommandVersion { version } => self.set_command_version(requester, *version),
+            CatalogCommand::Expire { key, renewals } => self.expire(requester, key, *renewals),
             CatalogCommand::OpenSession | CatalogCommand::CheckHash { .. } => Ok(0),
         };
-        match done {
+        match result {
             Ok(version) => CommandReply::Done {
                 revision: self.revision,
                 version,
@@ -175,10 +177,10 @@ impl Directory {
         }
     }
 
-    fn register(&mut self, by: &Peer, key: &Key, value: &Value, lease: Span) -> CommandResult {
-        let is_role = match key.kind {
-            KeyKind::Project => matches!(by.role, Role::Master | Role::User),
-            KeyKind::Site | KeyKind::Foreman => by.role == Role::Foreman,
+    fn register(&mut self, requester: &Peer, key: &Key, value: &Value, lease: Span) -> CommandResult {
+        let is_role_allowed = match key.kind {
+            KeyKind::Project => matches!(requester.role, Role::Master | Role::User),
+            KeyKind::Site | KeyKind::Foreman => requester.role == Role::Foreman,
             KeyKind::Token
             | KeyKind::Revocation
             | KeyKind::Weight
@@ -187,41 +189,41 @@ impl Directory {
             | KeyKind::Primary
             | KeyKind::Member => false,
         };
-        require_allowed(is_role)?;
+        require_allowed(is_role_allowed)?;
         let Some(old) = self.items.get(key) else {
-            let item = self.new_item(by, value.clone(), Some(lease));
+            let item = self.new_item(requester, value.clone(), Some(lease));
             return self
                 .check_room(key, &item)
                 .map(|()| self.insert_item(key.clone(), item));
         };
-        let item = self.renewed_item(by, key, old, Some(value), Some(lease))?;
+        let item = self.renewed_item(requester, key, old, Some(value), Some(lease))?;
         Ok(self.renew_item(key, item))
     }
 
-    fn renew(&mut self, by: &Peer, key: &Key, value: Option<&Value>) -> CommandResult {
+    fn renew(&mut self, requester: &Peer, key: &Key, value: Option<&Value>) -> CommandResult {
         let old = self.items.get(key).ok_or(Refusal::NotFound)?;
-        let item = self.renewed_item(by, key, old, value, old.lease)?;
+        let item = self.renewed_item(requester, key, old, value, old.lease)?;
         Ok(self.renew_item(key, item))
     }
 
-    /// Returns an item as renewed by its owner.
+    /// Returns a renewed copy of `old`, after checking that `requester` may renew it.
     fn renewed_item(
         &self,
-        by: &Peer,
+        requester: &Peer,
         key: &Key,
         old: &Item,
         value: Option<&Value>,
         lease: Option<Span>,
     ) -> Result<Item, Refusal> {
-        let leased = matches!(
+        let is_leased_kind = matches!(
             key.kind,
             KeyKind::Project | KeyKind::Site | KeyKind::Foreman
         );
-        require_allowed(leased)?;
+        require_allowed(is_leased_kind)?;
         // All foremen of a site may update the site; any other name has one owner.
-        let shared =
-            key.kind == KeyKind::Site && old.owner.site == by.site && by.role == Role::Foreman;
-        if old.owner != *by && !shared {
+        let is_shared_site =
+            key.kind == KeyKind::Site && old.owner.site == requester.site && requester.role == Role::Foreman;
+        if old.owner != *requester && !is_shared_site {
             return Err(Refusal::OwnedByOther);
         }
         if let (Value::Project(old), Some(Value::Project(new))) = (&old.value, value)
@@ -240,26 +242,26 @@ impl Directory {
         self.check_room(key, &item).map(|()| item)
     }
 
-    fn remove(&mut self, by: &Peer, key: &Key) -> CommandResult {
+    fn remove(&mut self, requester: &Peer, key: &Key) -> CommandResult {
         require_allowed(!matches!(
             key.kind,
             KeyKind::Member | KeyKind::Claim | KeyKind::Primary
         ))?;
         let item = self.items.get(key).ok_or(Refusal::NotFound)?;
-        if item.owner != *by && by.role != Role::User {
+        if item.owner != *requester && requester.role != Role::User {
             return Err(Refusal::OwnedByOther);
         }
         self.remove_item(key);
         Ok(0)
     }
 
-    fn invite(&mut self, by: &Peer, hash: &[u8; 32], grant: &Grant, lease: Span) -> CommandResult {
-        require_allowed(by.role == Role::User)?;
+    fn invite(&mut self, requester: &Peer, hash: &[u8; 32], grant: &Grant, lease: Span) -> CommandResult {
+        require_allowed(requester.role == Role::User)?;
         let key = token_key(hash);
         if self.items.contains_key(&key) {
             return Err(Refusal::OwnedByOther);
         }
-        let item = self.new_item(by, Value::Token(grant.clone()), Some(lease));
+        let item = self.new_item(requester, Value::Token(grant.clone()), Some(lease));
         self.check_room(&key, &item)
             .map(|()| self.insert_item(key, item))
     }
@@ -276,14 +278,14 @@ impl Directory {
 
     fn put_setting(
         &mut self,
-        by: &Peer,
+        requester: &Peer,
         key: &Key,
         value: &Value,
         expect: Precondition,
     ) -> CommandResult {
-        self.check_may_set(by, key, expect)?;
+        self.check_may_set(requester, key, expect)?;
         let Some(old) = self.items.get(key) else {
-            let item = self.new_item(by, value.clone(), None);
+            let item = self.new_item(requester, value.clone(), None);
             return self
                 .check_room(key, &item)
                 .map(|()| self.insert_item(key.clone(), item));
@@ -298,8 +300,8 @@ impl Directory {
             .map(|()| self.insert_item(key.clone(), item))
     }
 
-    fn delete(&mut self, by: &Peer, key: &Key, expect: Precondition) -> CommandResult {
-        self.check_may_set(by, key, expect)?;
+    fn delete(&mut self, requester: &Peer, key: &Key, expect: Precondition) -> CommandResult {
+        self.check_may_set(requester, key, expect)?;
         if !self.items.contains_key(key) {
             return Err(Refusal::NotFound);
         }
@@ -307,8 +309,8 @@ impl Directory {
         Ok(0)
     }
 
-    fn check_may_set(&self, by: &Peer, key: &Key, expect: Precondition) -> Result<(), Refusal> {
-        require_allowed(by.role == Role::User)?;
+    fn check_may_set(&self, requester: &Peer, key: &Key, expect: Precondition) -> Result<(), Refusal> {
+        require_allowed(requester.role == Role::User)?;
         require_allowed(matches!(
             key.kind,
             KeyKind::Setting | KeyKind::Weight | KeyKind::Revocation
@@ -317,15 +319,15 @@ impl Directory {
         let is_met = match expect {
             Precondition::Any => true,
             Precondition::Absent => version == 0,
-            Precondition::Version(wanted) => version == wanted,
+            Precondition::Version(expected) => version == expected,
         };
         is_met
             .then_some(())
             .ok_or(Refusal::VersionMismatch { version })
     }
 
-    fn set_command_version(&mut self, by: &Peer, version: u16) -> CommandResult {
-        require_allowed(matches!(by.role, Role::User | Role::Catalog))?;
+    fn set_command_version(&mut self, requester: &Peer, version: u16) -> CommandResult {
+        require_allowed(matches!(requester.role, Role::User | Role::Catalog))?;
         if version != self.command_version.saturating_add(1) {
             return Err(Refusal::Outdated);
         }
@@ -333,8 +335,8 @@ impl Directory {
         Ok(0)
     }
 
-    fn expire(&mut self, by: &Peer, key: &Key, renewals: u64) -> CommandResult {
-        require_allowed(by.role == Role::Catalog)?;
+    fn expire(&mut self, requester: &Peer, key: &Key, renewals: u64) -> CommandResult {
+        require_allowed(requester.role == Role::Catalog)?;
         let item = self.items.get(key).ok_or(Refusal::NotFound)?;
         if item.lease.is_none() || item.renewals != renewals {
             return Err(Refusal::AlreadySuperseded);
@@ -343,11 +345,11 @@ impl Directory {
         Ok(0)
     }
 
-    fn new_item(&self, by: &Peer, value: Value, lease: Option<Span>) -> Item {
+    fn new_item(&self, requester: &Peer, value: Value, lease: Option<Span>) -> Item {
         let next = Revision(self.revision.0 + 1);
         Item {
             value,
-            owner: by.clone(),
+            owner: requester.clone(),
             lease,
             renewals: 0,
             created: next,
@@ -356,7 +358,7 @@ impl Directory {
         }
     }
 
-    /// Checks that `item` fits in place of the current item of `key`.
+    /// Checks that storing `item` under `key` keeps the directory within its count and size limits.
     fn check_room(&self, key: &Key, item: &Item) -> Result<(), Refusal> {
         let old = self.items.get(key).map(|old| hash_and_size(key, old).1);
         let count = self.count_by_kind.get(&key.kind).copied().unwrap_or(0);
@@ -388,7 +390,8 @@ impl Directory {
         self.remove_claim(key);
     }
 
-    /// Replaces the item of `key` and updates the derived values.
+    /// Replaces or removes the item under `key`, and updates the hash and the counters. Does not
+    /// advance the revision.
     fn replace_raw(&mut self, key: &Key, item: Option<Item>) {
         let count = self.count_by_kind.entry(key.kind).or_insert(0);
         if let Some(old) = self.items.remove(key) {

@@ -1,5 +1,5 @@
 //! Forwards commands and membership changes to the leader, so that a client needs to reach only one
-//! replica (C11).
+//! replica (guarantee C11).
 //!
 //! ```text
 //! client ──request──> follower ──Forward──> leader
@@ -7,8 +7,9 @@
 //! ```
 //!
 //! A request is forwarded at most once. If the leader or the link to it is lost, the outcome is
-//! unknown, and the client retries with the same command id (C10). If the leader's release does not
-//! support forwarding, the client is redirected to the leader instead.
+//! unknown. The client then retries with the same command id, so the command is still applied only
+//! once (guarantee C10). If the leader runs a release without forwarding, the client is redirected
+//! to the leader instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,7 @@ use crate::{CatalogReplica, IncomingRequest, ReplicaOutput, RequestId};
 /// The requests that this replica has forwarded, or that other replicas have forwarded to it.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
-    /// The linked replicas that take forwarded requests.
+    /// The connected replicas that accept forwarded requests.
     pub takers: BTreeSet<NodeId>,
     /// The leader to which the requests in `sent` went.
     leader: Option<NodeId>,
@@ -34,7 +35,7 @@ pub(crate) struct Forwarding {
     received_count: u64,
 }
 
-/// A request with the time at which it must be answered.
+/// A request to forward to the leader. It must be answered by `until`.
 pub(crate) struct ForwardedRequest {
     pub id: RequestId,
     pub until: Time,
@@ -43,7 +44,8 @@ pub(crate) struct ForwardedRequest {
 }
 
 impl CatalogReplica {
-    /// Whether the leader accepts forwarded requests and `request` has not been forwarded already.
+    /// Returns whether the leader accepts forwarded requests and `request` came directly from a
+    /// client.
     pub(crate) fn can_forward(&self, request: RequestId) -> bool {
         let leader = NodeId(self.raft_node.raft.leader_id);
         self.forwarding.takers.contains(&leader) && !self.forwarding.received.contains_key(&request)
@@ -98,8 +100,8 @@ impl CatalogReplica {
             return;
         }
         let response = if let Response::Error(RequestError::NotLeader { .. }) = response {
-            // Nothing was changed. The client retries at this replica, which will learn of the next
-            // leader.
+            // The former leader did not apply the request. Answer `Busy`, so that the client
+            // retries at this replica, which will learn of the next leader.
             Response::Error(RequestError::Busy)
         } else {
             response
@@ -107,8 +109,8 @@ impl CatalogReplica {
         self.requests.respond(request, response, out);
     }
 
-    /// Answers the forwarded requests whose leader is replaced or no longer linked, and forgets
-    /// finished requests.
+    /// Fails all forwarded requests with `OutcomeUnknown` if the leader has changed or
+    /// disconnected. Also stops tracking requests that are already answered.
     pub(crate) fn give_up_forwarded(&mut self, out: &mut Vec<ReplicaOutput>) {
         let (forwarding, leader) = (&mut self.forwarding, NodeId(self.raft_node.raft.leader_id));
         if forwarding.leader != Some(leader) || !forwarding.takers.contains(&leader) {
@@ -122,7 +124,8 @@ impl CatalogReplica {
         }
     }
 
-    /// Turns the responses to received requests into messages to their senders.
+    /// Rewrites each response to a forwarded request into a message to the replica that forwarded
+    /// it.
     pub(crate) fn return_responses(&mut self, outputs: &mut [ReplicaOutput]) {
         for output in outputs {
             if let ReplicaOutput::Respond { request, response } = output
@@ -157,14 +160,15 @@ impl CatalogReplica {
 
     /// Returns the longest measured round trip to another member, capped at `ROUND_TRIP_MAX`.
     pub fn round_trip(&self) -> Span {
-        let of_members =
+        let member_round_trips =
             (self.round_trips.iter()).filter(|(node, _)| self.member(**node).is_some());
-        let longest = of_members.map(|(_, time)| *time).max();
+        let longest = member_round_trips.map(|(_, time)| *time).max();
         longest.unwrap_or_default().min(ROUND_TRIP_MAX)
     }
 }
 
-/// The first number for received requests, above the range that a driver uses.
+/// The base of the ids given to requests that other replicas forward. It is above the range that
+/// the driver uses for client requests.
 const RECEIVED_FIRST: u64 = 1 << 63;
 /// The cap on the round-trip time from which timeouts are derived.
 const ROUND_TRIP_MAX: Span = Span::millis(1_500);

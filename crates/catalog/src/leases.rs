@@ -1,9 +1,9 @@
 //! Lease timers. The leader times each lease from the last renewal that it applied, and proposes
 //! the lease's expiry.
 //!
-//! A clock alone never ends a lease (C6). The expiry command names the renewals that the leader has
-//! seen, and has no effect if the log contains another renewal before it. A new leader restarts all
-//! timers, so a change of leader can only extend a lease.
+//! A clock alone never ends a lease (guarantee C6). The expiry command carries the renewal count
+//! that the leader has seen, and has no effect if another renewal precedes it in the log. A new
+//! leader restarts all timers, so a change of leader can only extend a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use muster_proto::{Span, Time};
 
 use crate::directory::{Directory, token_key};
 
-/// The timers of a leader; empty on all other replicas.
+/// The leader's lease timers. Empty on all other replicas.
 #[derive(Debug, Default)]
 pub(crate) struct RegistrationLeases {
     deadlines: BTreeSet<(Time, Key)>,
@@ -62,23 +62,24 @@ impl RegistrationLeases {
             .get(&key)
             .and_then(|item| Some((item.renewals, item.lease?)))
         {
-            // A refused command does not restart the timer.
+            // An unchanged renewal count means that the command was refused, so keep the timer.
             Some((renewals, _))
                 if self
                     .by_key
                     .get(&key)
-                    .is_some_and(|(_, known)| *known == renewals) => {}
+                    .is_some_and(|(_, known_renewals)| *known_renewals == renewals) => {}
             Some((renewals, lease)) => self.set(&key, now + lease, renewals),
             None => self.remove(&key),
         }
     }
 
-    /// Returns commands that end the expired leases. They are repeated after a while, because a proposal can be lost.
+    /// Returns an `Expire` command for each expired lease. The command is returned again after
+    /// `EXPIRE_RETRY`, because a proposal can be lost.
     pub(crate) fn take_expired(&mut self, now: Time) -> Vec<CatalogCommand> {
         let mut commands = Vec::new();
         while commands.len() < EXPIRED_PER_TURN_MAX
-            && let Some((at, key)) = self.deadlines.first().cloned()
-            && at <= now
+            && let Some((deadline, key)) = self.deadlines.first().cloned()
+            && deadline <= now
         {
             let renewals = self.by_key.get(&key).map_or(0, |(_, renewals)| *renewals);
             self.set(&key, now + EXPIRE_RETRY, renewals);
@@ -87,15 +88,15 @@ impl RegistrationLeases {
         commands
     }
 
-    fn set(&mut self, key: &Key, at: Time, renewals: u64) {
+    fn set(&mut self, key: &Key, deadline: Time, renewals: u64) {
         self.remove(key);
-        self.deadlines.insert((at, key.clone()));
-        self.by_key.insert(key.clone(), (at, renewals));
+        self.deadlines.insert((deadline, key.clone()));
+        self.by_key.insert(key.clone(), (deadline, renewals));
     }
 
     fn remove(&mut self, key: &Key) {
-        if let Some((at, _)) = self.by_key.remove(key) {
-            self.deadlines.remove(&(at, key.clone()));
+        if let Some((deadline, _)) = self.by_key.remove(key) {
+            self.deadlines.remove(&(deadline, key.clone()));
         }
     }
 }

@@ -2,13 +2,15 @@
 //! name.
 //!
 //! [`Directory`] is the replicated state. [`CatalogReplica`] is one replica: a state machine around
-//! the Raft library. Like the state machines of all roles it uses no socket, file, thread or clock.
-//! Its driver passes it messages of other replicas, requests of clients and the progress of the
-//! journal, followed by a tick. It returns journal records, gated messages and responses.
+//! the Raft library that uses no socket, file, thread or clock. Its driver feeds it messages from
+//! other replicas, client requests and journal sync notifications, followed by a tick. It returns
+//! journal records, client responses, and messages. A message's gate says which journal record must
+//! be durable before the message is sent.
 //!
 //! Nothing is acknowledged to a replica before it is durable here, nor to a client before it is
-//! durable on a majority. Reads are linearizable unless a stale one is requested; one round of
-//! heartbeats confirms all reads of a tick. Every request has a deadline and gets a response.
+//! durable on a majority. Reads are linearizable unless the client asks for a stale read. One round
+//! of heartbeats confirms all reads that arrived in the same tick. Every request has a deadline and
+//! gets a response.
 //!
 //! Links, frames and client retries are in `muster-node`.
 //!
@@ -57,7 +59,7 @@ use crate::snapshot_chunks::IncomingSnapshot;
 /// The startup configuration of a replica.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The identity of a new storage; ignored if there is a journal.
+    /// The identity to use on the first start. Ignored if a journal already exists.
     pub new_storage: NewStorage,
     /// The identity in the replica's certificate.
     pub peer: Peer,
@@ -66,22 +68,23 @@ pub struct Config {
     /// Drawn at random at each start of the process. It is part of read ids, so that responses to an earlier process
     /// are ignored.
     pub process_run: u64,
-    /// The journal's last record; `Lsn(0)` for a new one. A rewritten journal does not start at 1.
+    /// The sequence number of the journal's last record, or `Lsn(0)` for a new journal. It can
+    /// exceed the record count, because a rewritten journal does not start at 1.
     pub last_lsn: Lsn,
-    /// The number of entries after which a snapshot replaces them.
+    /// The number of log entries that triggers compaction into a snapshot.
     pub compact_entries: u64,
 }
 
-/// A newly created storage.
+/// The identity and role of a replica that starts without a journal.
 #[derive(Clone, Debug)]
 pub struct NewStorage {
-    /// Drawn at random whenever a journal is created, never configured: a wiped replica with its old number could
-    /// vote twice (C4).
+    /// Drawn at random whenever a journal is created. It cannot be configured, because a wiped
+    /// replica that kept its old id could vote twice in one term (guarantee C4).
     pub node: NodeId,
     pub role: InitialRole,
 }
 
-/// The role of a new storage in its catalog.
+/// How a new replica becomes part of a catalog.
 #[derive(Clone, Debug)]
 pub enum InitialRole {
     /// The only voter of a new catalog, to which others are added.
@@ -93,7 +96,7 @@ pub enum InitialRole {
     Joiner,
 }
 
-/// An input of a replica.
+/// An event that the driver passes to the replica.
 #[derive(Debug)]
 pub enum ReplicaInput {
     /// The end of a batch of inputs, or a deadline.
@@ -115,11 +118,12 @@ pub enum ReplicaInput {
     },
     /// A link is lost, with all messages in flight.
     LinkDown { node: NodeId },
-    /// A message of a replica: decoded, otherwise untrusted.
+    /// A decoded but not yet validated message from another replica.
     Message { from: NodeId, message: Message },
-    /// The journal is durable up to and including a record. Comes before the messages that waited for it are sent.
+    /// The journal is durable up to and including `lsn`. The driver reports this before it sends
+    /// the messages that waited for the record.
     Durable { lsn: Lsn },
-    /// The journal was rewritten from [`CatalogReplica::journal_records`], all of it durable.
+    /// The journal was rewritten from [`CatalogReplica::journal_records`] and synced.
     Rewritten {
         /// The last record of the new journal.
         lsn: Lsn,
@@ -140,7 +144,7 @@ pub struct IncomingRequest {
     pub id: RequestId,
     /// The identity in the client's certificate.
     pub requester: Peer,
-    /// The time that the client waits; the response is given a little earlier.
+    /// How long the client waits. The replica responds slightly before this time runs out.
     pub timeout: Span,
     pub operation: CatalogOperation,
 }
@@ -179,7 +183,7 @@ pub enum HaltReason {
     /// A log entry or the command version requires a newer release.
     #[error("entry {index} of the catalog's log cannot be read by this release")]
     NewerRelease { index: u64 },
-    /// The replica's state differs from the leader's (C7).
+    /// The replica's state hash differs from the leader's at the same log index (guarantee C7).
     #[error(
         "after entry {index} the state hashes to {own:016x} here and to {leader:016x} on the leader"
     )]
@@ -204,7 +208,7 @@ pub struct CatalogReplica {
     raft_node: RawNode<Log>,
     directory: Directory,
     membership: Membership,
-    /// The last applied entry, and its term.
+    /// The index and term of the last applied entry.
     applied: (u64, u64),
     /// Whether the journal is new and lacks its first record.
     is_new: bool,
@@ -212,7 +216,8 @@ pub struct CatalogReplica {
     lsn: Lsn,
     /// The last durable record.
     durable: Lsn,
-    /// A leader's messages wait for this record, which makes the vote that elected it durable.
+    /// The record that stores the vote that made this replica leader. Its messages as leader are
+    /// held until this record is durable.
     leader_gate: Lsn,
     unsynced_readies: VecDeque<UnsyncedReady>,
     links: BTreeSet<NodeId>,
@@ -222,21 +227,23 @@ pub struct CatalogReplica {
     forwarding: Forwarding,
     reads: PendingReads,
     leases: RegistrationLeases,
-    /// The catalog's own commands that wait to be proposed, and the requests that they answer.
+    /// Internal commands waiting to be proposed, each with the request, if any, to answer once it
+    /// is applied.
     own_commands: Vec<(Option<RequestId>, CatalogCommand)>,
     pending_change: Option<PendingChange>,
-    /// Hashes of the state after certain entries, to compare with the leader's.
+    /// Recent `(log index, state hash)` pairs, to compare with the leader's hashes.
     recent_hashes: VecDeque<(u64, u64)>,
     incoming_snapshot: Option<IncomingSnapshot>,
     /// The decoded snapshot that was passed to the library.
     received_directory: Option<Directory>,
     /// Whether an applied membership change is not yet recorded as committed.
     needs_commit_record: bool,
-    /// Whether the latest snapshot lacks the newest member, which could not install it.
+    /// Whether a new snapshot is needed because a member was added. A member cannot install a
+    /// snapshot that does not list it.
     needs_snapshot: bool,
     /// Snapshots being sent, with their time-outs.
     snapshots_out: BTreeMap<NodeId, Time>,
-    /// The time at which the leader, or a follower of this leader, was last heard.
+    /// When this replica last heard from the leader or, if it is the leader, from a follower.
     last_contact: Time,
     next_tick: Time,
     /// Bytes of entries passed to the library in this tick.
@@ -250,10 +257,11 @@ pub struct CatalogReplica {
 }
 
 impl CatalogReplica {
-    /// Creates a replica from the records of its journal, oldest first; none for a new one.
+    /// Creates a replica from its journal records, oldest first. `replay` is empty for a new
+    /// replica.
     ///
     /// # Errors
-    /// Fails if the records do not belong together, or their snapshot is damaged.
+    /// Fails if the records are inconsistent or contain a damaged snapshot.
     pub fn new(
         now: Time,
         config: Config,
@@ -271,8 +279,8 @@ impl CatalogReplica {
         if let Some(member) = founder {
             restore_founder_state(&mut log, id, member);
         }
-        for event in replay {
-            let CatalogRecord::LogUpdated(update) = event else {
+        for record in replay {
+            let CatalogRecord::LogUpdated(update) = record else {
                 return Err(InvalidJournal);
             };
             log.apply_update(update)?;
@@ -329,17 +337,17 @@ impl CatalogReplica {
         Ok(catalog)
     }
 
-    /// Returns the number of this replica's storage.
+    /// Returns this replica's Raft node id.
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// Returns the directory as applied here.
+    /// Returns the directory as of the last entry that this replica has applied.
     pub fn directory(&self) -> &Directory {
         &self.directory
     }
 
-    /// Returns the membership as applied here.
+    /// Returns the membership as of the last entry that this replica has applied.
     pub fn membership(&self) -> &Membership {
         &self.membership
     }
@@ -354,40 +362,40 @@ impl CatalogReplica {
         membership::member_of(&self.directory, node)
     }
 
-    /// Returns the records of a rewritten journal: the whole state in fewer records.
+    /// Returns the whole state as a compact list of records, for rewriting the journal.
     pub fn journal_records(&self) -> Vec<CatalogRecord> {
         let log = self.raft_node.store();
         let snapshot = Some(log.snapshot()).filter(|snapshot| snapshot.index > 0);
-        let mut upto = snapshot.map_or(0, |snapshot| snapshot.index);
+        let mut last_index = snapshot.map_or(0, |snapshot| snapshot.index);
         let mut update = LogUpdate {
             snapshot: snapshot.cloned(),
             ..LogUpdate::default()
         };
         let mut records = vec![self.creation.clone()];
-        let hard_state = |upto| HardState {
-            commit: log.hard_state().commit.min(upto),
+        let hard_state = |last_index| HardState {
+            commit: log.hard_state().commit.min(last_index),
             ..log.hard_state()
         };
         let mut bytes = 0;
         for entry in log.entries() {
             if bytes > RECORD_BYTES {
-                update.hard_state = hard_state(upto);
+                update.hard_state = hard_state(last_index);
                 records.push(CatalogRecord::LogUpdated(std::mem::take(&mut update)));
                 bytes = 0;
             }
-            upto = entry.index;
+            last_index = entry.index;
             bytes += entry.data.len();
             update.entries.push(entry);
         }
-        update.hard_state = hard_state(upto);
+        update.hard_state = hard_state(last_index);
         records.push(CatalogRecord::LogUpdated(update));
         records
     }
 
-    fn halt(&mut self, why: HaltReason, out: &mut Vec<ReplicaOutput>) {
+    fn halt(&mut self, reason: HaltReason, out: &mut Vec<ReplicaOutput>) {
         self.is_halted = true;
         self.requests.fail_all(out);
-        out.push(ReplicaOutput::Halt(why));
+        out.push(ReplicaOutput::Halt(reason));
     }
 }
 
@@ -471,7 +479,7 @@ fn creation_record(config: &Config) -> CatalogRecord {
     CatalogRecord::Created(config.new_storage.node, founder)
 }
 
-/// Creates the log of a catalog with one member. It starts after an entry that was never proposed.
+/// Initializes the log of a new single-member catalog with a synthetic snapshot at index 1.
 fn restore_founder_state(log: &mut Log, id: NodeId, member: &Member) {
     let mut directory = Directory::default();
     directory.set_members(&member.peer, &BTreeSet::from([id]), Some(member));
@@ -503,7 +511,8 @@ fn raft_config(id: NodeId, applied: u64) -> RaftConfig {
         max_inflight_msgs: APPENDS_OUT_MAX,
         check_quorum: true,
         pre_vote: true,
-        // Proposals are batched here, one batch per tick, because the library has no limit for its batches.
+        // Disable the library's batching, which has no size limit. The replica batches proposals
+        // itself, once per tick.
         batch_append: false,
         max_uncommitted_size: UNCOMMITTED_BYTES_MAX as u64,
         max_committed_size_per_ready: 4 * APPEND_BYTES_MAX as u64,
@@ -511,13 +520,14 @@ fn raft_config(id: NodeId, applied: u64) -> RaftConfig {
     }
 }
 
-/// The library's unit of time.
+/// The duration of one Raft tick.
 pub const TICK: Span = Span::millis(100);
 /// Ticks between heartbeats.
 const HEARTBEAT_TICKS: usize = 1;
 /// The minimum election timeout in ticks; the maximum is `2 * ELECTION_TICKS - 1`. Allows for nine
-/// lost heartbeats, and is several times the longest round trip between campuses. A new leader is
-/// elected within three seconds (C2).
+/// lost heartbeats, and is several times the longest round trip between sites. A new leader is
+/// elected within three seconds (guarantee C2).
 const ELECTION_TICKS: usize = 10;
-/// Bytes of entries in one record: far below the journal's limit, even with a snapshot.
+/// The target size of the entries in one journal record. It keeps a record far below the journal's
+/// limit, even if the record also holds a snapshot.
 const RECORD_BYTES: usize = 1 << 20;

@@ -12,12 +12,12 @@ use crate::convert;
 use crate::membership::nodes_of;
 use crate::record::LogUpdate;
 
-/// A snapshot, the entries around it, and the hard state.
+/// The latest snapshot, the retained log entries, and Raft's hard state.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     /// The latest snapshot; index 0 if there is none.
     snapshot: Snapshot,
-    /// The last entry that was dropped, and its term; not after the snapshot.
+    /// The index and term of the last discarded entry. The index never exceeds the snapshot's.
     base: (u64, u64),
     /// The entries after `base`, without gaps.
     entries: VecDeque<RaftEntry>,
@@ -27,10 +27,10 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Applies a record.
+    /// Applies an update read from the journal.
     ///
     /// # Errors
-    /// Fails if the record does not continue the previous ones.
+    /// Fails if the update is inconsistent with the log, for example if it leaves a gap.
     pub(crate) fn apply_update(
         &mut self,
         update: LogUpdate,
@@ -39,12 +39,12 @@ impl Log {
             self.install_snapshot(snapshot);
         }
         if let Some(first) = update.entries.first() {
-            let gapless = update
+            let is_contiguous = update
                 .entries
                 .iter()
                 .zip(first.index..)
                 .all(|(entry, index)| entry.index == index);
-            if first.index <= self.base.0 || first.index > self.last_index() + 1 || !gapless {
+            if first.index <= self.base.0 || first.index > self.last_index() + 1 || !is_contiguous {
                 return Err(InvalidJournal);
             }
             self.append(update.entries.into_iter().map(convert::entry_to_raft));
@@ -77,9 +77,9 @@ impl Log {
     /// Appends entries, replacing any existing entries at or after the first new index.
     pub(crate) fn append(&mut self, entries: impl IntoIterator<Item = RaftEntry>) {
         for entry in entries {
-            let place = (entry.index - self.base.0 - 1) as usize;
+            let offset = (entry.index - self.base.0 - 1) as usize;
             self.entries
-                .drain(place..)
+                .drain(offset..)
                 .for_each(|old| self.bytes -= old.data.len());
             self.bytes += entry.data.len();
             self.entries.push_back(entry);
@@ -91,10 +91,10 @@ impl Log {
     pub(crate) fn compact(&mut self, snapshot: Snapshot, tail: u64) {
         let base = snapshot.index.saturating_sub(tail);
         if base > self.base.0 {
-            let gone = (base - self.base.0) as usize;
-            let term = self.entries[gone - 1].term;
+            let discard_count = (base - self.base.0) as usize;
+            let term = self.entries[discard_count - 1].term;
             self.entries
-                .drain(..gone)
+                .drain(..discard_count)
                 .for_each(|old| self.bytes -= old.data.len());
             self.base = (base, term);
         }
@@ -105,17 +105,17 @@ impl Log {
         &self.snapshot
     }
 
-    /// Returns the bytes of all entries.
+    /// Returns the total size of the entries' data.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns the entries after the snapshot.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Entry> {
-        let before = (self.snapshot.index - self.base.0) as usize;
+        let skip_count = (self.snapshot.index - self.base.0) as usize;
         self.entries
             .iter()
-            .skip(before)
+            .skip(skip_count)
             .cloned()
             .map(convert::entry_from_raft)
     }
@@ -125,7 +125,7 @@ impl Log {
     }
 }
 
-/// A record of the journal does not continue the previous ones.
+/// A journal record is inconsistent with the records before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a record of the catalog's journal does not continue the ones before it")]
 pub struct InvalidJournal;
@@ -154,25 +154,25 @@ impl Storage for Log {
         }
         let range = (low - self.base.0 - 1) as usize..(high - self.base.0 - 1) as usize;
         let max = max_size.into().unwrap_or(u64::MAX);
-        let (mut bytes, mut taken) = (0, Vec::new());
+        let (mut bytes, mut batch) = (0, Vec::new());
         for entry in self.entries.range(range) {
             bytes += (entry.data.len() + entry.context.len()) as u64 + ENTRY_BYTES;
-            if bytes > max && !taken.is_empty() {
+            if bytes > max && !batch.is_empty() {
                 break;
             }
-            taken.push(entry.clone());
+            batch.push(entry.clone());
         }
-        Ok(taken)
+        Ok(batch)
     }
 
     fn term(&self, index: u64) -> Result<u64> {
         if index == self.base.0 {
             return Ok(self.base.1);
         }
-        let Some(place) = index.checked_sub(self.base.0 + 1) else {
+        let Some(offset) = index.checked_sub(self.base.0 + 1) else {
             return Err(Error::Store(StorageError::Compacted));
         };
-        let entry = self.entries.get(place as usize);
+        let entry = self.entries.get(offset as usize);
         entry
             .map(|entry| entry.term)
             .ok_or(Error::Store(StorageError::Unavailable))
@@ -186,16 +186,16 @@ impl Storage for Log {
         Ok(self.last_index())
     }
 
-    fn snapshot(&self, wanted: u64, to: u64) -> Result<RaftSnapshot> {
-        // A new member refuses a snapshot that does not list it. The next snapshot is taken when
-        // the entry that adds the member is applied.
+    fn snapshot(&self, min_index: u64, to: u64) -> Result<RaftSnapshot> {
+        // Withhold a snapshot that does not list the receiver as a member, because the receiver
+        // would reject it. A new snapshot is taken when the entry that adds the member is applied.
         let lists_receiver = nodes_of(&self.snapshot.membership).contains(&NodeId(to));
-        if self.snapshot.index == 0 || self.snapshot.index < wanted || !lists_receiver {
+        if self.snapshot.index == 0 || self.snapshot.index < min_index || !lists_receiver {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         Ok(convert::snapshot_to_raft(&self.snapshot))
     }
 }
 
-/// The size of an entry besides its data.
+/// The bytes counted for each entry in addition to its data.
 const ENTRY_BYTES: u64 = 16;

@@ -1,8 +1,9 @@
-//! Membership changes: one at a time, new members first as learners, votes by joint consensus.
+//! Raft membership changes. Only one change runs at a time. A new member joins as a learner, and
+//! the set of voters changes through joint consensus.
 //!
-//! The Raft library silently turns an invalid change into an empty entry. So a change is answered
-//! only when the entry with its id is applied and committed, and a joint change when it is
-//! complete. Any leader completes a joint change, also one that another leader started.
+//! The Raft library silently turns an invalid change into an empty entry. A request is therefore
+//! answered only after the entry with its id is committed and applied, and after any joint
+//! configuration has been left. A new leader completes a joint change that its predecessor started.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +30,7 @@ pub(crate) struct PendingChange {
     id: ChangeId,
 }
 
-/// Identifies a change: the node, the run of its process, the request.
+/// Identifies a change by the proposer's node id, its `process_run` and the request id.
 type ChangeId = (NodeId, u64, u64);
 
 /// The contents of a membership entry.
@@ -96,11 +97,11 @@ impl CatalogReplica {
     pub(crate) fn change_membership(
         &mut self,
         request: RequestId,
-        until: Time,
+        deadline: Time,
         change: MembershipChange,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        let begun = if !self.is_leader() {
+        let proposal_result = if !self.is_leader() {
             Err(RequestError::NotLeader {
                 hint: self.leader_hint(),
             })
@@ -114,9 +115,9 @@ impl CatalogReplica {
             let step = self.first_step(change).ok_or(RequestError::InvalidChange);
             step.and_then(|step| self.propose_step((self.id, self.process_run, request.0), step))
         };
-        match begun {
+        match proposal_result {
             Ok(id) => {
-                self.requests.insert(request, until, RequestStage::Proposed);
+                self.requests.insert(request, deadline, RequestStage::Proposed);
                 self.pending_change = Some(PendingChange { request, id });
             }
             Err(error) => {
@@ -128,13 +129,13 @@ impl CatalogReplica {
 
     /// Returns whether a peer may request this change. Users may request any change. A replica may
     /// only add itself, which includes replacing its own lost storage.
-    pub(crate) fn may_change_membership(&self, by: &Peer, change: &MembershipChange) -> bool {
-        let is_own = |node: &NodeId| self.member(*node).is_some_and(|member| member.peer == *by);
-        match (by.role, change) {
+    pub(crate) fn may_change_membership(&self, requester: &Peer, change: &MembershipChange) -> bool {
+        let belongs_to_requester = |node: &NodeId| self.member(*node).is_some_and(|member| member.peer == *requester);
+        match (requester.role, change) {
             (Role::User, _) => true,
-            (Role::Catalog, MembershipChange::AddLearner(member)) => member.peer == *by,
-            (Role::Catalog, MembershipChange::Promote(node)) => is_own(node),
-            (Role::Catalog, MembershipChange::Replace { old, new }) => is_own(old) && is_own(new),
+            (Role::Catalog, MembershipChange::AddLearner(member)) => member.peer == *requester,
+            (Role::Catalog, MembershipChange::Promote(node)) => belongs_to_requester(node),
+            (Role::Catalog, MembershipChange::Replace { old, new }) => belongs_to_requester(old) && belongs_to_requester(new),
             (Role::Catalog, MembershipChange::Remove(_))
             | (Role::Master | Role::Foreman | Role::Worker | Role::Submitter | Role::Observer, _) => {
                 false
@@ -142,16 +143,16 @@ impl CatalogReplica {
         }
     }
 
-    /// Returns the first step of a change; none if it is not possible.
+    /// Returns the first step of a change, or `None` if the change is invalid.
     fn first_step(&self, change: MembershipChange) -> Option<MembershipStep> {
         let Membership {
             voters, learners, ..
         } = &self.membership;
-        let all = nodes_of(&self.membership);
+        let members = nodes_of(&self.membership);
         match change {
             MembershipChange::AddLearner(member) => {
-                let is_new = member.is_within() && !all.contains(&member.node);
-                (is_new && all.len() < MEMBERS_MAX).then_some(MembershipStep::AddLearner(member))
+                let is_new = member.is_within() && !members.contains(&member.node);
+                (is_new && members.len() < MEMBERS_MAX).then_some(MembershipStep::AddLearner(member))
             }
             MembershipChange::Promote(node) => (learners.contains(&node)
                 && self.has_caught_up(node))
@@ -210,7 +211,8 @@ impl CatalogReplica {
             .expect("plain data always serializes");
         let is_accepted = self.raft_node.propose_conf_change(context, change).is_ok();
         let entries = self.raft_node.raft.raft_log.unstable_entries();
-        // The library has replaced an invalid change by an empty entry.
+        // Check what was appended, because the library replaces an invalid change with an empty
+        // entry.
         let is_change =
             |entry: &raft::eraftpb::Entry| entry.get_entry_type() == EntryType::EntryConfChangeV2;
         if is_accepted && entries.last().is_some_and(is_change) {
@@ -224,12 +226,12 @@ impl CatalogReplica {
         if self.membership.outgoing.is_empty() || self.raft_node.raft.has_pending_conf() {
             return;
         }
-        let name = self
+        let change_id = self
             .pending_change
             .as_ref()
             .map_or((self.id, self.process_run, 0), |change| change.id);
         // If the proposal is refused, the next tick tries again.
-        let _ = self.propose_step(name, MembershipStep::LeaveJoint);
+        let _ = self.propose_step(change_id, MembershipStep::LeaveJoint);
     }
 
     pub(crate) fn apply_membership(
@@ -249,7 +251,8 @@ impl CatalogReplica {
             | MembershipStep::LeaveJoint => None,
         };
         let is_full = newcomer.is_some() && before.len() >= MEMBERS_MAX;
-        // An impossible change is refused on every replica alike, because all have the same membership at this entry.
+        // Skipping an invalid change is safe: all replicas have the same membership at this entry,
+        // so they all skip it.
         if !is_full && let Ok(state) = self.raft_node.apply_conf_change(&entry.step.to_raft()) {
             self.membership = convert::membership_from_raft(&state);
         }
@@ -261,7 +264,8 @@ impl CatalogReplica {
             return self.halt(HaltReason::Removed, out);
         }
         if self.is_leader() && !self.raft_node.raft.promotable() {
-            // The library would continue to lead, and panic at the next commit.
+            // Step down after losing the vote. Otherwise the library would continue to lead, and
+            // panic at the next commit.
             let term = self.raft_node.raft.term;
             self.raft_node.raft.become_follower(term, 0);
         }
@@ -281,12 +285,13 @@ impl CatalogReplica {
         out: &mut Vec<ReplicaOutput>,
     ) {
         let is_complete = !matches!(entry.step, MembershipStep::EnterJoint { .. });
-        let ours = self
+        let completed_change = self
             .pending_change
             .as_ref()
             .filter(|change| is_complete && change.id == entry.id);
-        match ours.map(|change| change.request) {
-            // No other request waits for this change.
+        match completed_change.map(|change| change.request) {
+            // This replica was removed and is about to halt, so answer without waiting for another
+            // entry.
             Some(request) if is_removed => {
                 self.requests
                     .respond(request, Response::MembershipChanged, out)
@@ -309,7 +314,7 @@ pub(crate) fn member_of(directory: &Directory, node: NodeId) -> Option<&Member> 
     }
 }
 
-/// Returns all members, with and without a vote.
+/// Returns all members, both voters and learners.
 pub(crate) fn nodes_of(membership: &Membership) -> BTreeSet<NodeId> {
     let Membership {
         voters,

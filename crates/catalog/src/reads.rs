@@ -1,8 +1,9 @@
-//! Linearizable reads: all reads of a tick wait for one confirmation by a majority, and then until
-//! the confirmed entry is applied.
+//! Linearizable reads, using Raft's read index. The reads that arrive in one tick form a round. A
+//! majority confirms the commit index once for the round, and the reads are answered when that
+//! index has been applied.
 //!
-//! The Raft library sometimes drops a read silently. So each round is repeated after a while, with
-//! a new id, as long as a client waits.
+//! The Raft library sometimes drops a read silently. An unconfirmed round is therefore retried with
+//! a new id for as long as a client waits.
 
 use std::collections::VecDeque;
 
@@ -41,10 +42,10 @@ impl PendingReads {
 impl CatalogReplica {
     /// Requests a confirmation of the waiting reads, if a leader is known.
     pub(crate) fn confirm_reads(&mut self, now: Time) {
-        // A follower asks the leader, which asks a majority.
-        let retry = READ_RETRY.max(Span(3 * self.round_trip().0));
+        // Allow three round trips, because a follower asks the leader, which then asks a majority.
+        let retry_delay = READ_RETRY.max(Span(3 * self.round_trip().0));
         while let Some(round) = self.reads.rounds.front()
-            && now.since(round.since) >= retry
+            && now.since(round.since) >= retry_delay
         {
             let requests = self.reads.rounds.pop_front().map(|round| round.requests);
             self.reads.waiting.extend(requests.into_iter().flatten());
@@ -77,16 +78,16 @@ impl CatalogReplica {
     fn read_context(&self, number: u64) -> Vec<u8> {
         [self.id.0, self.process_run, number]
             .iter()
-            .flat_map(|word| word.to_le_bytes())
+            .flat_map(|part| part.to_le_bytes())
             .collect()
     }
 
     pub(crate) fn reads_confirmed(&mut self, now: Time, states: Vec<ReadState>) {
         for state in states {
             let rounds = &self.reads.rounds;
-            let named = |round: &ReadRound| self.read_context(round.number) == state.request_ctx;
-            if let Some(place) = rounds.iter().position(named)
-                && let Some(round) = self.reads.rounds.remove(place)
+            let matches_context = |round: &ReadRound| self.read_context(round.number) == state.request_ctx;
+            if let Some(position) = rounds.iter().position(matches_context)
+                && let Some(round) = self.reads.rounds.remove(position)
             {
                 self.reads.confirmed.push((state.index, round.requests));
                 self.last_contact = now;

@@ -1,5 +1,5 @@
-//! Processes the Raft library's `Ready` states: records first, then the messages that depend on
-//! them, then committed entries.
+//! Processes the Raft library's `Ready` states: writes the journal records, then sends the messages
+//! that depend on them, then applies the committed entries.
 //!
 //! One sync of the journal may cover several `Ready` states; the library is told of each once it is
 //! durable.
@@ -23,9 +23,9 @@ use crate::{CatalogReplica, HaltReason, ReplicaOutput, convert};
 pub(crate) struct UnsyncedReady {
     number: u64,
     lsn: Lsn,
-    /// Whether it contains entries or a snapshot.
+    /// Whether the state contains entries or a snapshot.
     has_log_data: bool,
-    /// The index of its snapshot, or 0.
+    /// The log index of the state's snapshot, or 0 if it has none.
     snapshot_index: u64,
 }
 
@@ -34,10 +34,10 @@ impl CatalogReplica {
         self.stepped_bytes = 0;
         while !self.is_halted && self.raft_node.has_ready() {
             let mut ready = self.raft_node.ready();
-            let leads = self.is_leader();
+            let is_leader = self.is_leader();
             self.persist_ready(now, &mut ready, out);
-            self.update_leadership(now, leads);
-            let messages = if leads {
+            self.update_leadership(now, is_leader);
+            let messages = if is_leader {
                 ready.take_messages()
             } else {
                 ready.take_persisted_messages()
@@ -46,7 +46,7 @@ impl CatalogReplica {
             let committed = ready.take_committed_entries();
             self.raft_node.advance_append_async(ready);
             self.records_durable(self.durable);
-            self.send_messages(now, leads, messages, out);
+            self.send_messages(now, is_leader, messages, out);
             self.reads_confirmed(now, reads);
             for entry in committed {
                 self.apply_entry(now, entry, out);
@@ -54,7 +54,8 @@ impl CatalogReplica {
                     return;
                 }
             }
-            // A snapshot is reported as applied only once it is durable.
+            // Do not advance the applied index while a snapshot is unsynced. `records_durable`
+            // advances it later.
             if !self
                 .unsynced_readies
                 .iter()
@@ -132,7 +133,8 @@ impl CatalogReplica {
         if let Some(hard_state) = ready.hs() {
             log.set_hard_state(convert::hard_state_from_raft(hard_state));
         }
-        // A commit index alone need not be durable: it is learned again.
+        // Skip the record if only the commit index changed, because a restarted replica relearns
+        // it.
         if ready.must_sync() {
             let hard_state = log.hard_state();
             self.lsn.0 += 1;
@@ -152,7 +154,7 @@ impl CatalogReplica {
         });
     }
 
-    /// Replaces the state by a snapshot, which was verified before.
+    /// Replaces the directory and the membership with those of an already verified snapshot.
     fn install_snapshot(&mut self, now: Time, snapshot: &Snapshot, out: &mut Vec<ReplicaOutput>) {
         let directory = self
             .received_directory
@@ -166,13 +168,13 @@ impl CatalogReplica {
         self.entries_superseded_by_snapshot(snapshot.index, out);
     }
 
-    fn update_leadership(&mut self, now: Time, leads: bool) {
-        let term = if leads { self.raft_node.raft.term } else { 0 };
+    fn update_leadership(&mut self, now: Time, is_leader: bool) {
+        let term = if is_leader { self.raft_node.raft.term } else { 0 };
         if term == self.leading_term {
             return;
         }
         self.leading_term = term;
-        if leads {
+        if is_leader {
             self.leader_gate = self.lsn;
             self.leases.restart_all(now, &self.directory);
         } else {
@@ -184,31 +186,31 @@ impl CatalogReplica {
     fn send_messages(
         &mut self,
         now: Time,
-        leads: bool,
+        is_leader: bool,
         messages: Vec<RaftMessage>,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        let lsn = if leads { self.leader_gate } else { self.lsn };
+        let lsn = if is_leader { self.leader_gate } else { self.lsn };
         let gate = if lsn > self.durable {
             Gate::Durable(lsn)
         } else {
             Gate::Now
         };
-        for m in messages {
-            let node = NodeId(m.to);
+        for raft_message in messages {
+            let node = NodeId(raft_message.to);
             if !self.links.contains(&node) {
-                // The Raft library detects other lost messages itself, but must be told of a lost
-                // snapshot.
-                if m.get_msg_type() == MessageType::MsgSnapshot {
+                // Drop the message. The Raft library must be told about a lost snapshot, so make
+                // the snapshot time out immediately. It detects other losses itself.
+                if raft_message.get_msg_type() == MessageType::MsgSnapshot {
                     self.snapshots_out.insert(node, now);
                 }
                 continue;
             }
-            let messages = if m.get_msg_type() == MessageType::MsgSnapshot {
-                let snapshot = convert::snapshot_from_raft(m.get_snapshot());
-                self.send_snapshot(now, node, m.term, &snapshot)
+            let messages = if raft_message.get_msg_type() == MessageType::MsgSnapshot {
+                let snapshot = convert::snapshot_from_raft(raft_message.get_snapshot());
+                self.send_snapshot(now, node, raft_message.term, &snapshot)
             } else {
-                convert::message_from_raft(m)
+                convert::message_from_raft(raft_message)
                     .into_iter()
                     .flat_map(split_append)
                     .collect()
@@ -262,8 +264,8 @@ impl CatalogReplica {
         let Some(proposal) = proposal else {
             return self.halt(HaltReason::NewerRelease { index }, out);
         };
-        if let Some(why) = self.find_divergence(&proposal) {
-            return self.halt(why, out);
+        if let Some(reason) = self.find_divergence(&proposal) {
+            return self.halt(reason, out);
         }
         let reply = self.directory.apply(index, &proposal);
         if self.leading_term > 0 {
@@ -273,7 +275,8 @@ impl CatalogReplica {
         self.entry_applied(index, term, Some(reply), out);
     }
 
-    /// Compares the leader's hash of an applied entry with our own (C7).
+    /// If `proposal` carries the leader's state hash, compares it with the local hash at the same
+    /// index, and returns a reason to halt if they differ (guarantee C7).
     fn find_divergence(&self, proposal: &Proposal) -> Option<HaltReason> {
         let CatalogCommand::CheckHash {
             index,
@@ -282,25 +285,26 @@ impl CatalogReplica {
         else {
             return None;
         };
-        let (_, own) = *self
+        let (_, local_hash) = *self
             .recent_hashes
             .iter()
-            .find(|(checked, _)| *checked == index)?;
+            .find(|(hashed_index, _)| *hashed_index == index)?;
         let is_from_catalog = proposal.requester.role == Role::Catalog && proposal.id.is_none();
-        (is_from_catalog && own != leader).then_some(HaltReason::Diverged { index, own, leader })
+        (is_from_catalog && local_hash != leader).then_some(HaltReason::Diverged { index, own: local_hash, leader })
     }
 
-    /// Replaces a long log by a snapshot.
+    /// Takes a snapshot and truncates the log if the log is too long or a new member needs a
+    /// snapshot.
     fn compact_log(&mut self, out: &mut Vec<ReplicaOutput>) {
         let (index, term) = self.applied;
         let log = self.raft_node.store();
-        let since = index - log.snapshot().index;
-        let is_long = since >= self.compact_entries || log.bytes() > COMPACT_BYTES && since > 0;
+        let new_entries = index - log.snapshot().index;
+        let is_long = new_entries >= self.compact_entries || log.bytes() > COMPACT_BYTES && new_entries > 0;
         let is_installing = self
             .unsynced_readies
             .iter()
             .any(|unsynced| unsynced.snapshot_index > 0);
-        if self.is_halted || is_installing || !(is_long || self.needs_snapshot && since > 0) {
+        if self.is_halted || is_installing || !(is_long || self.needs_snapshot && new_entries > 0) {
             return;
         }
         self.needs_snapshot = false;
@@ -320,7 +324,7 @@ impl CatalogReplica {
     }
 }
 
-/// Splits an append with more entries than a frame may have.
+/// Splits an `Append` message into messages of at most `BATCH_MAX` entries.
 fn split_append(message: Message) -> Vec<Message> {
     let MessageBody::Append {
         mut index,
@@ -334,13 +338,13 @@ fn split_append(message: Message) -> Vec<Message> {
     let mut messages = Vec::new();
     let mut entries = entries.into_iter().peekable();
     while entries.peek().is_some() || messages.is_empty() {
-        let some: Vec<Entry> = entries.by_ref().take(BATCH_MAX).collect();
-        let last = some.last().map(|entry| (entry.index, entry.term));
+        let batch: Vec<Entry> = entries.by_ref().take(BATCH_MAX).collect();
+        let last = batch.last().map(|entry| (entry.index, entry.term));
         let body = MessageBody::Append {
             index,
             log_term,
             commit,
-            entries: some,
+            entries: batch,
         };
         messages.push(Message {
             from: message.from,
@@ -353,8 +357,8 @@ fn split_append(message: Message) -> Vec<Message> {
     messages
 }
 
-/// How many hashes are kept until the leader's hash arrives. Must cover all entries that can be in
-/// flight.
+/// The number of local state hashes kept for comparison with the leader's. Must cover all entries
+/// that can be in flight.
 const CHECKS_KEPT: usize = 64;
 /// The log is compacted once its entries exceed this size, regardless of their number.
 const COMPACT_BYTES: usize = DIRECTORY_BYTES_MAX as usize;

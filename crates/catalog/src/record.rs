@@ -1,7 +1,7 @@
 //! The records of a replica's journal.
 //!
-//! Entries, hard state and snapshot of one tick are one record, so that they become durable
-//! together.
+//! The entries, hard state and snapshot from one tick are written as a single record, so that they
+//! become durable atomically.
 
 use muster_proto::catalog::raft::{Entry, HardState, Snapshot};
 use muster_proto::catalog::{Member, NodeId};
@@ -12,13 +12,14 @@ use serde::{Deserialize, Serialize};
 /// A record of the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CatalogRecord {
-    /// The storage was created: its number, and its registration if it is the founder.
+    /// The first record of every journal: the replica's node id and, if the replica founded the
+    /// catalog, its member entry.
     Created(NodeId, Option<Member>),
     /// The log or the hard state has changed.
     LogUpdated(LogUpdate),
 }
 
-/// A change of the log, applied in the order of the fields.
+/// An update to the Raft log. The fields are applied in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogUpdate {
     /// Replaces the log up to its index.
@@ -50,5 +51,5 @@ impl Record for CatalogRecord {
     }
 }
 
-/// The schema of all records in this release.
+/// The schema version that this release writes.
 const SCHEMA: u8 = 1;

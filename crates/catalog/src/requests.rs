@@ -1,4 +1,5 @@
-//! Pending requests: each has a deadline, and gets a response in any case.
+//! Tracks client requests from arrival to response. Every request has a deadline, and gets a
+//! response even if it times out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,17 +23,16 @@ pub(crate) struct Requests {
     deadlines: BTreeSet<(Time, RequestId)>,
     /// Commands that are not proposed yet, in order.
     commands: Vec<RequestId>,
-    /// Proposed commands by the index of their entry: the term, and the client's request, if any.
+    /// Maps the log index of each proposed command to its term and to the client request, if any.
     proposed: BTreeMap<u64, (u64, Option<RequestId>)>,
     watches: BTreeSet<RequestId>,
 }
 
-/// The stage of a request.
 #[derive(Debug)]
 pub(crate) enum RequestStage {
     /// A command that is not proposed yet.
     Waiting(Vec<u8>),
-    /// A command or membership change that may be committed at any time.
+    /// A command or membership change that has been proposed and may be committed at any time.
     Proposed,
     /// A read that is not confirmed yet.
     Reading(Query),
@@ -109,14 +109,14 @@ impl Requests {
             self.deadlines.len(),
             "every question has one deadline"
         );
-        let due = self
+        let deadlines_match = self
             .deadlines
             .iter()
             .all(|(at, id)| self.by_id.get(id).is_some_and(|(until, _)| until == at));
-        assert!(due, "every deadline is of a question");
+        assert!(deadlines_match, "every deadline is of a question");
     }
 
-    /// Returns a command that has waited for a leader.
+    /// Rebuilds a command that is not proposed yet as a request to forward to the leader.
     fn waiting_command(&self, id: RequestId) -> Option<ForwardedRequest> {
         let (until, RequestStage::Waiting(bytes)) = self.by_id.get(&id)? else {
             return None;
@@ -130,14 +130,15 @@ impl Requests {
         })
     }
 
-    /// Returns waiting commands, oldest first, up to the size of a message.
+    /// Takes about one message's worth of waiting commands, oldest first, and marks them as
+    /// proposed.
     fn take_batch(&mut self) -> Vec<(RequestId, Vec<u8>)> {
-        let (mut batch, mut bytes, mut taken) = (Vec::new(), 0, 0);
+        let (mut batch, mut bytes, mut taken_count) = (Vec::new(), 0, 0);
         for id in &self.commands {
             if bytes > APPEND_BYTES_MAX / 2 {
                 break;
             }
-            taken += 1;
+            taken_count += 1;
             if let Some((_, stage)) = self.by_id.get_mut(id)
                 && let RequestStage::Waiting(command) = stage
             {
@@ -146,12 +147,12 @@ impl Requests {
                 *stage = RequestStage::Proposed;
             }
         }
-        self.commands.drain(..taken);
+        self.commands.drain(..taken_count);
         batch
     }
 }
 
-/// Returns the error of a request that reached its deadline.
+/// Returns the error for a request that times out in `stage`.
 fn timeout_error(stage: &RequestStage) -> RequestError {
     match stage {
         RequestStage::Waiting(_) | RequestStage::Reading(_) | RequestStage::Watching(..) => {
@@ -182,7 +183,7 @@ impl CatalogReplica {
         let timeout = timeout.0.min(ASK_WAIT_MAX.0);
         let until = now + Span(timeout - timeout / 8);
         match operation {
-            // Validation is left to the leader, because a follower's state may be stale.
+            // Forward without validating, because a follower's state may be stale.
             CatalogOperation::Command(..) | CatalogOperation::ChangeMembership(_)
                 if self.can_forward(request) =>
             {
@@ -239,16 +240,19 @@ impl CatalogReplica {
         proposal: Proposal,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        // A version beyond this release would stop this replica, and perhaps all.
+        // Refuse a version that this release does not support. Committing it would halt this
+        // replica, and possibly all others.
         if matches!(proposal.command, CatalogCommand::SetCommandVersion { version } if version > COMMAND_VERSION)
         {
             return out.push(refusal(request, Refusal::Outdated));
         }
-        // Replicas of earlier releases could not read the entry.
+        // Refuse commands newer than the directory's version, because replicas that run an older
+        // release could not decode the entry.
         if proposal.command.version() > self.directory.command_version() {
             return out.push(refusal(request, Refusal::NeedsUpgrade));
         }
-        // Replicas of earlier releases do not know these roles and could not read the entry.
+        // Refuse these roles before they reach the log, because replicas that run an older release
+        // do not know them and could not decode the entry.
         if matches!(proposal.requester.role, Role::Submitter | Role::Observer) {
             return out.push(refusal(request, Refusal::NotAllowed));
         }
@@ -300,8 +304,8 @@ impl CatalogReplica {
         }
     }
 
-    /// Proposes the waiting commands in one batch if this replica leads; otherwise passes them on to the
-    /// leader, or refers the clients to it.
+    /// On the leader, proposes the waiting commands in batches. On a follower, forwards them to the
+    /// leader or redirects the clients to it.
     pub(crate) fn propose_waiting(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         if self.is_leader() {
             let own_commands = std::mem::take(&mut self.own_commands);
@@ -318,9 +322,9 @@ impl CatalogReplica {
                 ));
             }
             while !batch.is_empty() || !self.requests.commands.is_empty() {
-                let clients = self.requests.take_batch();
+                let client_commands = self.requests.take_batch();
                 batch.extend(
-                    clients
+                    client_commands
                         .into_iter()
                         .map(|(request, bytes)| (Some(request), bytes)),
                 );
@@ -347,7 +351,7 @@ impl CatalogReplica {
     }
 
     fn propose(&mut self, batch: Vec<(Option<RequestId>, Vec<u8>)>, out: &mut Vec<ReplicaOutput>) {
-        // The library panics on a proposal without entries.
+        // Skip an empty batch, which would make the Raft library panic.
         if batch.is_empty() {
             return;
         }
@@ -355,15 +359,15 @@ impl CatalogReplica {
             .into_iter()
             .map(|(request, bytes)| (request, convert::data_entry(bytes)))
             .unzip();
-        let next = self.raft_node.raft.raft_log.last_index() + 1;
+        let next_index = self.raft_node.raft.raft_log.last_index() + 1;
         let term = self.raft_node.raft.term;
-        let mut m = RaftMessage::default();
-        m.set_msg_type(MessageType::MsgPropose);
-        m.from = self.id.0;
-        m.set_entries(entries.into());
-        // The whole batch is refused if too much is uncommitted.
-        let is_accepted = self.raft_node.step(m).is_ok();
-        for (index, request) in (next..).zip(requests) {
+        let mut message = RaftMessage::default();
+        message.set_msg_type(MessageType::MsgPropose);
+        message.from = self.id.0;
+        message.set_entries(entries.into());
+        // The library refuses the whole batch if too much data is uncommitted.
+        let is_accepted = self.raft_node.step(message).is_ok();
+        for (index, request) in (next_index..).zip(requests) {
             if is_accepted {
                 self.requests.proposed.insert(index, (term, request));
             } else if let Some(request) = request {
@@ -382,7 +386,7 @@ impl CatalogReplica {
         reply: Option<CommandReply>,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        let Some((proposed, Some(request))) = self.requests.proposed.remove(&index) else {
+        let Some((proposed_term, Some(request))) = self.requests.proposed.remove(&index) else {
             return;
         };
         let is_membership_change = self
@@ -390,8 +394,8 @@ impl CatalogReplica {
             .take_if(|change| change.request == request)
             .is_some();
         let response = match reply {
-            Some(_) if proposed == term && is_membership_change => Response::MembershipChanged,
-            Some(reply) if proposed == term => Response::Applied(reply),
+            Some(_) if proposed_term == term && is_membership_change => Response::MembershipChanged,
+            Some(reply) if proposed_term == term => Response::Applied(reply),
             Some(_) | None if is_membership_change => Response::Error(RequestError::OutcomeUnknown),
             Some(_) | None => Response::Error(RequestError::NotLeader {
                 hint: self.leader_hint(),
@@ -404,10 +408,10 @@ impl CatalogReplica {
     /// does not report their results.
     pub(crate) fn entries_superseded_by_snapshot(
         &mut self,
-        upto: u64,
+        snapshot_index: u64,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        let later = self.requests.proposed.split_off(&(upto + 1));
+        let later = self.requests.proposed.split_off(&(snapshot_index + 1));
         for (_, request) in std::mem::replace(&mut self.requests.proposed, later).into_values() {
             if let Some(request) = request {
                 self.requests

@@ -33,7 +33,8 @@ pub(crate) fn split_snapshot(snapshot: &Snapshot) -> impl Iterator<Item = Snapsh
 }
 
 impl CatalogReplica {
-    /// Handles a chunk. The last one passes the verified snapshot to the library (C5).
+    /// Appends a chunk to the incoming snapshot. After the last chunk, verifies the snapshot and
+    /// passes it to the Raft library, so that it is installed whole or not at all (guarantee C5).
     pub(crate) fn handle_snapshot_chunk(
         &mut self,
         now: Time,
@@ -55,15 +56,15 @@ impl CatalogReplica {
                 },
             });
         }
-        let Some(assembly) = self
+        let Some(incoming) = self
             .incoming_snapshot
             .as_mut()
-            .filter(|assembly| assembly.is_next_chunk(from, term, &chunk))
+            .filter(|incoming| incoming.is_next_chunk(from, term, &chunk))
         else {
             return;
         };
-        assembly.snapshot.bytes.extend_from_slice(&chunk.bytes);
-        if (assembly.snapshot.bytes.len() as u64) < assembly.total {
+        incoming.snapshot.bytes.extend_from_slice(&chunk.bytes);
+        if (incoming.snapshot.bytes.len() as u64) < incoming.total {
             return;
         }
         let Some(IncomingSnapshot { snapshot, .. }) = self.incoming_snapshot.take() else {
@@ -72,13 +73,13 @@ impl CatalogReplica {
         let Ok(directory) = Directory::from_snapshot(&snapshot.bytes) else {
             return;
         };
-        // Earlier entries must not share a record with a snapshot, which nearly fills one.
+        // Flush pending entries first, because the snapshot alone may nearly fill a journal record.
         self.process_ready(now, out);
         if self.is_halted {
             return;
         }
         self.received_directory = Some(directory);
-        // An outdated snapshot is acknowledged and ignored.
+        // If the snapshot is outdated, the library acknowledges it without installing it.
         let _ = self.raft_node.step(convert::snapshot_message_to_raft(
             from, self.id, term, &snapshot,
         ));
@@ -118,7 +119,7 @@ impl IncomingSnapshot {
             ref membership,
             ref bytes,
         } = self.snapshot;
-        // A repeated chunk is ignored, and a missing one invalidates all later ones.
+        // The offset check rejects a duplicate chunk, and every chunk after a missing one.
         (self.from, self.term, self.total) == (from, term, chunk.total)
             && (index, log_term) == (chunk.index, chunk.log_term)
             && *membership == chunk.membership
@@ -129,6 +130,6 @@ impl IncomingSnapshot {
 /// The base timeout for resending an unacknowledged snapshot. Allows for several round trips and
 /// slow syncs.
 const SNAPSHOT_TIMEOUT: Span = Span::secs(3);
-/// The transfer time added to `SNAPSHOT_TIMEOUT`: one megabyte per second, for a shared path
-/// between campuses.
+/// The transfer time per byte that is added to `SNAPSHOT_TIMEOUT`. Assumes 1 MB/s, for a shared
+/// wide-area link.
 const SNAPSHOT_TIME_PER_BYTE: Span = Span(1);

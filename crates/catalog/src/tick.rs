@@ -1,5 +1,5 @@
-//! Handles ticks, links and messages: inputs are collected, and the tick at the end of a batch
-//! processes them.
+//! Handles a replica's ticks, link changes and peer messages. Inputs are collected as they arrive,
+//! and the tick at the end of each batch processes them together.
 
 use muster_proto::catalog::raft::{Message, MessageBody};
 use muster_proto::catalog::{NodeId, ReplicaStatus};
@@ -46,51 +46,54 @@ impl CatalogReplica {
         self.notify_watches(out);
     }
 
-    /// Advances the library's clock. Time during which the process slept does not count, so that a waking replica
-    /// first handles the messages that have arrived.
+    /// Advances the Raft library's clock by one tick. Ticks missed while the process was paused are
+    /// not made up, so that a resumed replica first handles the messages that have arrived.
     fn tick_raft(&mut self, now: Time) {
-        // Clients could not renew their leases while this process was paused.
+        // Restart the lease timers after a pause, because clients could not renew during it.
         if self.is_leader() && now.since(self.next_tick) >= LATE_TICK {
             self.leases.restart_all(now, &self.directory);
         }
-        // An election takes two round trips, and its time-out is at least four.
+        // Lengthen the tick on slow links, so that the election timeout covers at least four round
+        // trips. An election takes two.
         let tick = Span(4 * self.round_trip().0 / ELECTION_TICKS as u64);
         self.next_tick = now + tick.max(TICK);
-        let is_alone = self.membership.voters == [self.id] && self.membership.outgoing.is_empty();
+        let is_sole_voter = self.membership.voters == [self.id] && self.membership.outgoing.is_empty();
         if self.is_leader() {
             self.raft_node.tick();
-        } else if self.is_log_durable() && is_alone {
-            // Refused only while a membership change is not applied; the next tick tries again.
+        } else if self.is_log_durable() && is_sole_voter {
+            // A sole voter campaigns immediately. This fails only while a membership change is
+            // unapplied, and the next tick tries again.
             let _ = self.raft_node.campaign();
         } else if self.is_log_durable() {
             self.raft_node.tick();
         }
-        if is_alone {
+        if is_sole_voter {
             self.last_contact = now;
         }
-        let prs = self.raft_node.raft.prs();
+        let progress_tracker = self.raft_node.raft.prs();
         let is_sending = |node: &NodeId| {
-            let progress = prs.get(node.0);
+            let progress = progress_tracker.get(node.0);
             progress.is_some_and(|progress| progress.state == ProgressState::Snapshot)
         };
         self.snapshots_out.retain(|node, _| is_sending(node));
-        let slow = self
+        let timed_out = self
             .snapshots_out
             .iter()
             .filter(|(_, until)| **until <= now);
-        for node in slow.map(|(node, _)| *node).collect::<Vec<_>>() {
+        for node in timed_out.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.snapshots_out.remove(&node);
             self.raft_node
                 .report_snapshot(node.0, SnapshotStatus::Failure);
         }
     }
 
-    /// Derives the election timeout from the seed, the node and the term. The Raft library redraws
-    /// the timeout from a thread-local generator in many places, so this runs after every input.
+    /// Derives the election timeout from the seed, the node and the term, to keep the replica
+    /// deterministic. Runs after every input, because the Raft library often overwrites the timeout
+    /// with a value from a thread-local generator.
     pub(crate) fn set_election_timeout(&mut self) {
-        let draw = |seed| Rng::new(seed).next();
-        let drawn = draw(self.seed ^ draw(self.id.0 ^ draw(self.raft_node.raft.term)));
-        let ticks = ELECTION_TICKS + (drawn % ELECTION_TICKS as u64) as usize;
+        let mix = |seed| Rng::new(seed).next();
+        let random = mix(self.seed ^ mix(self.id.0 ^ mix(self.raft_node.raft.term)));
+        let ticks = ELECTION_TICKS + (random % ELECTION_TICKS as u64) as usize;
         self.raft_node.raft.set_randomized_election_timeout(ticks);
     }
 
@@ -111,7 +114,7 @@ impl CatalogReplica {
     pub(crate) fn replica_link_lost(&mut self, node: NodeId) {
         self.links.remove(&node);
         self.forwarding.takers.remove(&node);
-        // Without these reports the library would wait for responses forever.
+        // Report the loss, or the Raft library would wait for responses forever.
         self.raft_node.report_unreachable(node.0);
         if self.snapshots_out.remove(&node).is_some() {
             self.raft_node
@@ -204,11 +207,11 @@ impl CatalogReplica {
         if let MessageBody::Append { entries, .. } = &message.body {
             self.stepped_bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         }
-        if let Some(m) = convert::message_to_raft(message) {
-            // An error means a late response from a former member.
-            let _ = self.raft_node.step(m);
+        if let Some(raft_message) = convert::message_to_raft(message) {
+            // Ignore errors, which only mean a late response from a former member.
+            let _ = self.raft_node.step(raft_message);
         }
-        // The entries of one tick must fit a record.
+        // Flush early, so that the accumulated entries still fit in one journal record.
         if self.stepped_bytes > 4 * APPEND_BYTES_MAX {
             self.process_ready(now, out);
         }
@@ -239,5 +242,5 @@ fn is_answer(body: &MessageBody) -> bool {
     )
 }
 
-/// A tick that is this late means that the process slept; lease timers restart.
+/// If a tick is this late, the process is assumed to have been paused.
 const LATE_TICK: Span = Span::secs(1);

@@ -1,8 +1,8 @@
-//! Validates messages of peers before the Raft library sees them, because it panics on messages
-//! that no correct peer sends.
+//! Validates peer messages before the Raft library sees them, because the library panics on
+//! messages that no correct peer would send.
 //!
-//! Each rule is next to the defect that it prevents. Validation changes no state. Invalid messages
-//! are dropped, as links lose messages too.
+//! Validation changes no state. The caller simply drops an invalid message, which is safe because
+//! Raft tolerates message loss.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ pub(crate) struct ValidationContext {
     pub(crate) is_leader: bool,
     /// Whether the whole log is durable.
     pub(crate) is_log_durable: bool,
-    /// Reads of other replicas that are pending at a leader.
+    /// The number of follower reads pending at this replica, if it is the leader.
     pub(crate) pending_reads: usize,
     /// The index up to which the sender's log is known to match, if it is our follower.
     pub(crate) matched: u64,
@@ -35,9 +35,9 @@ pub(crate) fn is_valid_message(
     replica: &ValidationContext,
 ) -> bool {
     let is_read = matches!(message.body, MessageBody::ReadIndex { .. });
-    // The sender is the certificate's node, not what the message says. The receiver must be this
-    // storage, not a wiped one. Term 0 would count as a local message; the highest terms would
-    // overflow in later elections.
+    // The sender must be the node that the link authenticated, and the receiver must be this node,
+    // not its id from before a wipe. Only reads may have term 0, which the library treats as a
+    // local message. Very high terms would overflow in later elections.
     message.from == from
         && message.to == replica.id
         && from != replica.id
@@ -55,13 +55,13 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
             commit,
             entries,
         } => {
-            // Term 0 would match every missing entry.
+            // Check the position, because a `log_term` of 0 would match any missing entry.
             is_valid_position(*index, *log_term)
                 && *commit <= COUNT_MAX
                 && *log_term <= message.term
                 && are_valid_entries(entries, *index, *log_term, message.term)
         }
-        // The library would accept progress beyond the log.
+        // Bound the index, because the library would accept progress past the end of the log.
         MessageBody::AppendAccepted { index, commit } => {
             *index <= replica.last_index && *commit <= COUNT_MAX
         }
@@ -72,11 +72,11 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
             commit,
         } => {
             let counts = [*index, *hint, *hint_term, *commit];
-            // A follower cannot lack an entry that it has acknowledged: the message is outdated, and could set the
-            // next index before the matched one.
+            // Drop a rejection of an entry that the follower has already acknowledged. It is
+            // outdated, and could move the follower's next index before its matched index.
             counts.iter().all(|count| *count <= COUNT_MAX) && *index > replica.matched
         }
-        // A commit index beyond the log makes the library panic.
+        // Bound the commit index, because the library panics if it is past the end of the log.
         MessageBody::Heartbeat { commit, context } => {
             *commit <= replica.last_index && context.len() <= CONTEXT_BYTES
         }
@@ -95,11 +95,11 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
                     .iter()
                     .all(|count| *count <= COUNT_MAX)
         }
-        // The library panics if a replica becomes leader before its log is durable. An unrequested vote must not
-        // cause this.
+        // Drop votes while the log is unsynced, because an unsolicited vote could elect this
+        // replica, and the library panics if a new leader's log is not durable.
         MessageBody::VoteResponse { .. } => replica.is_log_durable,
         MessageBody::SnapshotChunk(chunk) => is_valid_chunk(chunk, replica.id),
-        // Only a leader answers reads; a follower would forward the message with a wrong sender.
+        // Accept reads only as leader, because a follower would forward them with the wrong sender.
         MessageBody::ReadIndex { context } => {
             replica.is_leader
                 && replica.pending_reads < READS_MAX
@@ -149,7 +149,8 @@ fn is_valid_chunk(chunk: &SnapshotChunk, id: NodeId) -> bool {
         && is_valid_membership(&chunk.membership, id)
 }
 
-/// Returns whether the library can restore a membership that includes `id`, by its rules for joint configurations.
+/// Returns whether `membership` includes `id` and satisfies the library's rules for joint
+/// configurations.
 pub(crate) fn is_valid_membership(membership: &Membership, id: NodeId) -> bool {
     let Membership {
         voters,
@@ -158,26 +159,26 @@ pub(crate) fn is_valid_membership(membership: &Membership, id: NodeId) -> bool {
         learners_next,
     } = membership;
     let lists = [voters, outgoing, learners, learners_next];
-    let is_set = |nodes: &Vec<NodeId>| {
+    let is_valid_list = |nodes: &Vec<NodeId>| {
         nodes.len() <= MEMBERS_MAX
             && nodes.first().is_none_or(|first| first.0 != 0)
             && nodes.is_sorted_by(|a, b| a < b)
     };
-    let holds = |nodes: &[NodeId], node: &NodeId| nodes.binary_search(node).is_ok();
+    let contains = |nodes: &[NodeId], node: &NodeId| nodes.binary_search(node).is_ok();
     let are_disjoint =
-        |ones: &[NodeId], others: &[NodeId]| !ones.iter().any(|node| holds(others, node));
-    let all: BTreeSet<&NodeId> = lists.iter().flat_map(|nodes| nodes.iter()).collect();
-    lists.into_iter().all(is_set)
+        |left: &[NodeId], right: &[NodeId]| !left.iter().any(|node| contains(right, node));
+    let members: BTreeSet<&NodeId> = lists.iter().flat_map(|nodes| nodes.iter()).collect();
+    lists.into_iter().all(is_valid_list)
         && !voters.is_empty()
-        && all.len() <= MEMBERS_MAX
+        && members.len() <= MEMBERS_MAX
         && are_disjoint(learners, voters)
         && are_disjoint(learners, outgoing)
         && are_disjoint(learners_next, voters)
         && are_disjoint(learners_next, learners)
-        && learners_next.iter().all(|node| holds(outgoing, node))
+        && learners_next.iter().all(|node| contains(outgoing, node))
         && [voters, outgoing, learners]
             .iter()
-            .any(|nodes| holds(nodes, &id))
+            .any(|nodes| contains(nodes, &id))
 }
 
 /// Returns whether a read id belongs to `node`, so that no node answers for another.
@@ -188,8 +189,8 @@ fn is_context_of(context: &[u8], node: NodeId) -> bool {
 /// The largest accepted term or index. Real values never get near it, and the sum of two does not
 /// overflow.
 pub(crate) const COUNT_MAX: u64 = 1 << 60;
-/// Bytes of a read id: the node, the run of its process, the round.
+/// The length of a read id, which consists of the node id, its `process_run` and the round number.
 pub(crate) const CONTEXT_BYTES: usize = 24;
-/// The maximum number of other replicas' reads pending at a leader. Each stands for all reads of
-/// one tick.
+/// The maximum number of follower read requests pending at a leader. Each request covers all reads
+/// that the follower received in one tick.
 const READS_MAX: usize = 1_024;

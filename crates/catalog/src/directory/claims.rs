@@ -1,5 +1,6 @@
-//! Binds a project's name to its state. An item's owner cannot distinguish two projects, because
-//! all masters with the same name have the same certificate name.
+//! Claims on project names. A claim binds a name to one `MasterId`, so that an unrelated master
+//! cannot take the name over. Checking the item's owner is not enough, because all masters that use
+//! the same project name have the same name in their certificates.
 
 use muster_proto::catalog::{Key, KeyKind, ProjectClaim, Refusal, Value};
 use muster_proto::{Epoch, MasterId, Peer, Role, Span};
@@ -9,34 +10,34 @@ use super::{CommandResult, Directory, require_allowed};
 impl Directory {
     pub(super) fn claim(
         &mut self,
-        by: &Peer,
+        requester: &Peer,
         key: &Key,
         value: &Value,
         lease: Span,
         claim: &ProjectClaim,
         replaces: bool,
     ) -> CommandResult {
-        require_allowed(by.role == Role::Master)?;
+        require_allowed(requester.role == Role::Master)?;
         if let Value::Project(project) = value
             && self.has_later_primary(claim.master, project.epoch)
         {
             return Err(Refusal::Outdated);
         }
         let is_replaced = match self.claim_of(key) {
-            Some(held) if held.master == claim.master => false,
-            Some(held)
-                if replaces && held.owner == claim.owner && !self.has_standby(held.master) =>
+            Some(existing) if existing.master == claim.master => false,
+            Some(existing)
+                if replaces && existing.owner == claim.owner && !self.has_standby(existing.master) =>
             {
                 true
             }
             Some(_) => return Err(Refusal::OwnedByOther),
-            None => replaces && self.items.get(key).is_some_and(|item| item.owner == *by),
+            None => replaces && self.items.get(key).is_some_and(|item| item.owner == *requester),
         };
         if is_replaced {
             self.remove_item(key);
         }
-        let version = self.register(by, key, value, lease)?;
-        let item = self.new_item(by, Value::Claim(claim.clone()), None);
+        let version = self.register(requester, key, value, lease)?;
+        let item = self.new_item(requester, Value::Claim(claim.clone()), None);
         if self.claim_of(key).is_none() && self.check_room(&claim_key(key), &item).is_ok() {
             self.insert_item(claim_key(key), item);
         }
@@ -45,12 +46,12 @@ impl Directory {
 
     pub(super) fn release(
         &mut self,
-        by: &Peer,
+        requester: &Peer,
         key: &Key,
         master: MasterId,
         epoch: Epoch,
     ) -> CommandResult {
-        if self.claim_of(key).is_some_and(|held| held.master != master) || self.has_standby(master)
+        if self.claim_of(key).is_some_and(|existing| existing.master != master) || self.has_standby(master)
         {
             return Err(Refusal::OwnedByOther);
         }
@@ -60,19 +61,19 @@ impl Directory {
         {
             return Err(Refusal::Outdated);
         }
-        self.remove(by, key)
+        self.remove(requester, key)
     }
 
     /// Refuses a master that changes a claimed name without presenting its claim.
-    pub(super) fn check_unclaimed(&self, by: &Peer, key: &Key) -> Result<(), Refusal> {
-        if by.role == Role::Master && self.claim_of(key).is_some() {
+    pub(super) fn check_unclaimed(&self, requester: &Peer, key: &Key) -> Result<(), Refusal> {
+        if requester.role == Role::Master && self.claim_of(key).is_some() {
             Err(Refusal::OwnedByOther)
         } else {
             Ok(())
         }
     }
 
-    /// Removes the claim of a name that is removed.
+    /// Removes the claim on the project name `key`, if there is one.
     pub(super) fn remove_claim(&mut self, key: &Key) {
         if self.claim_of(key).is_some() {
             self.remove_item(&claim_key(key));

@@ -1,4 +1,4 @@
-//! Keys made from numbers, and hashes of items.
+//! Directory helpers: updates to the replicas' member entries, key construction, and item hashing.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,10 @@ use serde::Serialize;
 use super::Directory;
 
 impl Directory {
-    /// Replaces the addresses of the member `node`, which must be `by`.
+    /// Replaces the addresses of the member `node`. A member may only change its own addresses.
     pub(super) fn move_member(
         &mut self,
-        by: &Peer,
+        requester: &Peer,
         node: NodeId,
         addresses: &[String],
     ) -> CommandReply {
@@ -20,14 +20,14 @@ impl Directory {
         let Some(Value::Member(member)) = self.get(&key).map(|item| &item.value) else {
             return CommandReply::Refused(Refusal::NotFound);
         };
-        if member.peer != *by {
+        if member.peer != *requester {
             return CommandReply::Refused(Refusal::NotAllowed);
         }
         let member = Member {
             addresses: addresses.to_vec(),
             ..member.clone()
         };
-        let item = self.new_item(by, Value::Member(member), None);
+        let item = self.new_item(requester, Value::Member(member), None);
         let version = item.version;
         self.insert_item(key, item);
         let revision = self.revision();
@@ -37,7 +37,7 @@ impl Directory {
     /// Removes the members that are not in `nodes`, and adds `new` if it is in `nodes`.
     pub(crate) fn set_members(
         &mut self,
-        by: &Peer,
+        requester: &Peer,
         nodes: &BTreeSet<NodeId>,
         new: Option<&Member>,
     ) {
@@ -48,13 +48,13 @@ impl Directory {
         let gone: Vec<Key> = members.filter(|key| gone(key)).cloned().collect();
         gone.iter().for_each(|key| self.remove_item(key));
         if let Some(member) = new.filter(|member| nodes.contains(&member.node)) {
-            let item = self.new_item(by, Value::Member(member.clone()), None);
+            let item = self.new_item(requester, Value::Member(member.clone()), None);
             self.insert_item(member_key(member.node), item);
         }
     }
 }
 
-/// Returns the key of a replica.
+/// Returns the key of a replica's member entry.
 pub(crate) fn member_key(node: NodeId) -> Key {
     Key {
         kind: KeyKind::Member,

@@ -1,6 +1,8 @@
-//! Keeps the record of each master's primary, even after the lease on the master's name expires.
+//! Primary records. For a master that has a standby, the record says which process is the primary
+//! and whether the standby is in sync. It outlives the lease on the project's name.
 //!
-//! The catalog only compares versions. `muster-standby` decides who may write which record.
+//! The catalog only provides compare-and-swap on the record's version. The rules for who may write
+//! which record are in `muster-standby`.
 
 use muster_proto::catalog::{Item, Key, KeyKind, PrimaryRecord, Refusal, Revision, Value};
 use muster_proto::limits::PRIMARIES_MAX;
@@ -11,21 +13,21 @@ use super::{CommandResult, Directory, require_allowed};
 impl Directory {
     pub(super) fn set_primary(
         &mut self,
-        by: &Peer,
+        requester: &Peer,
         master: MasterId,
         record: &PrimaryRecord,
-        expect: u64,
+        expected_version: u64,
     ) -> CommandResult {
-        require_allowed(by.role == Role::Master && by.name == record.project)?;
+        require_allowed(requester.role == Role::Master && requester.name == record.project)?;
         let key = Key::of_primary(master);
         let version = self.items.get(&key).map_or(0, |item| item.version);
-        if version != expect {
+        if version != expected_version {
             return Err(Refusal::VersionMismatch { version });
         }
         if version == 0 {
             self.make_room_for_primary()?;
         }
-        let new = self.new_item(by, Value::Primary(record.clone()), None);
+        let new = self.new_item(requester, Value::Primary(record.clone()), None);
         let item = Item {
             created: self.items.get(&key).map_or(new.created, |old| old.created),
             version: version + 1,
@@ -35,13 +37,13 @@ impl Directory {
             .map(|()| self.insert_item(key, item))
     }
 
-    /// Whether the recorded primary of a master has started after the process with `epoch`.
+    /// Returns whether the recorded primary of `master` has an epoch later than `epoch`.
     pub(super) fn has_later_primary(&self, master: MasterId, epoch: Epoch) -> bool {
         self.primary_of(master)
             .is_some_and(|record| record.epoch > epoch)
     }
 
-    /// Whether a standby of a master is in sync.
+    /// Returns whether `master` has a standby that is in sync.
     pub(super) fn has_standby(&self, master: MasterId) -> bool {
         self.primary_of(master)
             .is_some_and(|record| record.standby.is_some())
@@ -54,7 +56,8 @@ impl Directory {
         Some(record)
     }
 
-    /// At the limit, removes the oldest record of a master that has no name and no standby in sync.
+    /// If there are already `PRIMARIES_MAX` records, evicts the oldest one whose master holds no
+    /// project name and has no standby in sync.
     fn make_room_for_primary(&mut self) -> Result<(), Refusal> {
         if self
             .count_by_kind
@@ -83,7 +86,7 @@ impl Directory {
         };
         let has_name = self
             .claim_of(&name)
-            .is_some_and(|held| Key::of_primary(held.master) == *key);
+            .is_some_and(|claim| Key::of_primary(claim.master) == *key);
         !has_name && record.standby.is_none()
     }
 }

@@ -1,9 +1,9 @@
-//! Sessions: the last command of each client with its reply, so that a repeated command is applied
-//! once (C10).
+//! Client sessions. A session stores the reply to the client's last command, so that a retried
+//! command is applied only once (guarantee C10).
 //!
-//! A session is opened through the log, so its number is unique. Once a session has been evicted,
-//! its commands are refused, because the catalog no longer knows whether the last command was
-//! applied.
+//! A session's number is the log index of the command that opened it, so it is unique. Once a
+//! session has been evicted, its commands are refused, because the catalog no longer knows whether
+//! the last command was applied.
 
 use std::cmp::Ordering;
 
@@ -25,12 +25,12 @@ pub(super) struct Session {
 }
 
 impl Directory {
-    pub(super) fn open_session(&mut self, index: u64, by: &Peer) -> CommandReply {
-        let own = self.sessions_by_owner.get(by);
-        let is_at_limit = own.is_some_and(|own| own.len() >= SESSIONS_PER_CLIENT_MAX);
-        let oldest = match own {
-            // A client with too many sessions loses one of its own.
-            Some(own) if is_at_limit => own.first(),
+    pub(super) fn open_session(&mut self, index: u64, requester: &Peer) -> CommandReply {
+        let client_sessions = self.sessions_by_owner.get(requester);
+        let is_at_limit = client_sessions.is_some_and(|client_sessions| client_sessions.len() >= SESSIONS_PER_CLIENT_MAX);
+        let oldest = match client_sessions {
+            // If the client is at its limit, evict its own oldest session, not another client's.
+            Some(client_sessions) if is_at_limit => client_sessions.first(),
             Some(_) | None if self.sessions.len() >= CATALOG_SESSIONS_MAX => {
                 self.sessions_by_use.first()
             }
@@ -41,7 +41,7 @@ impl Directory {
         }
         let reply = CommandReply::SessionOpened { session: index };
         let session = Session {
-            owner: by.clone(),
+            owner: requester.clone(),
             last_used: index,
             seq: 0,
             reply: reply.clone(),
@@ -50,44 +50,45 @@ impl Directory {
         reply
     }
 
-    /// Runs a command unless it is the session's last one, and stores the reply (C10).
+    /// Runs a command and stores the reply. A retry of the session's last command gets the stored
+    /// reply instead.
     pub(super) fn run_once(
         &mut self,
         index: u64,
-        op: CommandId,
-        by: &Peer,
+        command_id: CommandId,
+        requester: &Peer,
         command: &CatalogCommand,
     ) -> CommandReply {
-        let Some(session) = self.sessions.get(&op.session) else {
+        let Some(session) = self.sessions.get(&command_id.session) else {
             return CommandReply::Refused(Refusal::UnknownSession);
         };
-        if session.owner != *by {
+        if session.owner != *requester {
             return CommandReply::Refused(Refusal::UnknownSession);
         }
-        let reply = match op.seq.cmp(&session.seq) {
+        let reply = match command_id.seq.cmp(&session.seq) {
             Ordering::Less => return CommandReply::Refused(Refusal::AlreadySuperseded),
             Ordering::Equal => session.reply.clone(),
-            Ordering::Greater => self.run_command(by, command),
+            Ordering::Greater => self.run_command(requester, command),
         };
-        self.remove_session(op.session);
+        self.remove_session(command_id.session);
         let session = Session {
-            owner: by.clone(),
+            owner: requester.clone(),
             last_used: index,
-            seq: op.seq,
+            seq: command_id.seq,
             reply: reply.clone(),
         };
-        self.insert_session(op.session, session);
+        self.insert_session(command_id.session, session);
         reply
     }
 
     pub(super) fn insert_session(&mut self, number: u64, session: Session) {
         self.hash_sum = self.hash_sum.wrapping_add(hash_of(&(number, &session)));
         self.sessions_by_use.insert((session.last_used, number));
-        let own = self
+        let client_sessions = self
             .sessions_by_owner
             .entry(session.owner.clone())
             .or_default();
-        own.insert((session.last_used, number));
+        client_sessions.insert((session.last_used, number));
         self.sessions.insert(number, session);
     }
 
@@ -96,9 +97,9 @@ impl Directory {
             return;
         };
         self.sessions_by_use.remove(&(session.last_used, number));
-        if let Some(own) = self.sessions_by_owner.get_mut(&session.owner) {
-            own.remove(&(session.last_used, number));
-            if own.is_empty() {
+        if let Some(client_sessions) = self.sessions_by_owner.get_mut(&session.owner) {
+            client_sessions.remove(&(session.last_used, number));
+            if client_sessions.is_empty() {
                 self.sessions_by_owner.remove(&session.owner);
             }
         }

@@ -1,4 +1,5 @@
-//! Encodes and decodes the directory for snapshots, with a checksum in front (C5).
+//! Encodes and decodes directory snapshots. A snapshot starts with a checksum, so that corruption
+//! is detected (guarantee C5).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use super::Directory;
 use super::keys::{encode, hash_and_size, hash_of};
 use super::sessions::Session;
 
-/// The reason why bytes are not a snapshot of a directory.
+/// An error from decoding a directory snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSnapshot {
     /// The checksum does not match.
@@ -40,10 +41,10 @@ impl Directory {
         bytes
     }
 
-    /// Decodes the bytes of [`Directory::to_snapshot`]. They may come from a peer.
+    /// Decodes the output of [`Directory::to_snapshot`]. The bytes may come from an untrusted peer.
     ///
     /// # Errors
-    /// Fails if the bytes are damaged, malformed or of a later release.
+    /// Fails if the bytes are damaged, malformed or were written by a newer release.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
         let (checksum, body) = bytes
             .split_at_checked(CHECKSUM_BYTES)
@@ -64,8 +65,8 @@ impl Directory {
             ..Self::default()
         };
         for (key, item) in decoded.items {
-            let counted = [item.version, item.renewals, decoded.revision.0];
-            if item.value.kind() != key.kind || counted.iter().any(|count| *count > COUNT_MAX) {
+            let counters = [item.version, item.renewals, decoded.revision.0];
+            if item.value.kind() != key.kind || counters.iter().any(|count| *count > COUNT_MAX) {
                 return Err(InvalidSnapshot::Malformed);
             }
             directory.replace_raw(&key, Some(item));
@@ -76,7 +77,7 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Checks the derived values. Costs O(state).
+    /// Checks that the hash, counters and indexes match the items and sessions. Costs O(state).
     ///
     /// # Panics
     /// Panics if a derived value does not match the state.
@@ -94,15 +95,15 @@ impl Directory {
             );
             assert!(item.changed <= self.revision, "{key:?} is of the future");
         }
-        let recent: BTreeSet<(u64, u64)> = self
+        let sessions_by_use: BTreeSet<(u64, u64)> = self
             .sessions
             .iter()
             .map(|(number, s)| (s.last_used, *number))
             .collect();
-        let owned = self.sessions_by_owner.values().flatten().copied();
+        let owner_entries = self.sessions_by_owner.values().flatten().copied();
         assert_eq!(
-            owned.collect::<BTreeSet<_>>(),
-            recent,
+            owner_entries.collect::<BTreeSet<_>>(),
+            sessions_by_use,
             "every session has its owner"
         );
         for session in &self.sessions {
@@ -111,22 +112,22 @@ impl Directory {
         assert_eq!(self.hash_sum, sum, "the hash follows from the state");
         assert_eq!(self.item_bytes, bytes, "the bytes follow from the items");
         assert_eq!(
-            self.sessions_by_use, recent,
+            self.sessions_by_use, sessions_by_use,
             "the order of use follows from the sessions"
         );
-        let counted = self.count_by_kind.iter().filter(|(_, count)| **count > 0);
+        let nonzero_counts = self.count_by_kind.iter().filter(|(_, count)| **count > 0);
         assert!(
-            counted.eq(counts.iter()),
+            nonzero_counts.eq(counts.iter()),
             "the counts follow from the items"
         );
-        let gapless = self.changes.iter().rev().zip((0..=self.revision.0).rev());
-        gapless.for_each(|(change, wanted)| {
-            assert_eq!(change.revision.0, wanted, "changes have no gaps")
+        let changes_with_revisions = self.changes.iter().rev().zip((0..=self.revision.0).rev());
+        changes_with_revisions.for_each(|(change, expected)| {
+            assert_eq!(change.revision.0, expected, "changes have no gaps")
         });
     }
 }
 
-/// The first schema; frozen once released.
+/// Version 1 of the snapshot format. It must not change once released.
 mod v1 {
     use super::{BTreeMap, Deserialize, Item, Key, Revision, Serialize, Session};
 
@@ -149,5 +150,6 @@ mod v1 {
 
 const CHECKSUM_BYTES: usize = 32;
 const SCHEMA: u8 = 1;
-/// The largest plausible counter in a snapshot. Incrementing by one never gets near this value.
+/// The largest counter value accepted in a snapshot. Real counters only grow by one at a time, so
+/// they never get near this value.
 const COUNT_MAX: u64 = 1 << 60;

@@ -1,4 +1,4 @@
-//! Reads from the directory: pages of lists, and changes after a revision.
+//! Read-only directory queries: single items, paginated listings, and the changes since a revision.
 
 use std::ops::Bound;
 
@@ -10,15 +10,15 @@ use super::Directory;
 use super::keys::encode;
 
 impl Directory {
-    /// Returns the item of a key as a page.
+    /// Returns a page that contains only the item under `key`, or an empty page if there is none.
     pub(crate) fn get_page(&self, key: &Key, age: Span) -> ItemPage {
         let item = self.items.get(key).cloned();
-        let named = item.map(|item| NamedItem {
+        let named_item = item.map(|item| NamedItem {
             key: key.clone(),
             item,
         });
         ItemPage {
-            items: named.into_iter().collect(),
+            items: named_item.into_iter().collect(),
             next: None,
             revision: self.revision,
             age,
@@ -53,7 +53,7 @@ impl Directory {
         let mut bytes = 0;
         for (key, item) in candidates.filter(|(key, _)| matches(&filter.names, &key.name)) {
             if page.items.len() >= limit || bytes >= PAGE_BYTES_MAX {
-                page.next = page.items.last().map(|named| named.key.name.clone());
+                page.next = page.items.last().map(|named_item| named_item.key.name.clone());
                 break;
             }
             bytes += encode(&(key, item)).len();
@@ -82,10 +82,10 @@ impl Directory {
             return Err(oldest);
         }
         let skipped = (since.0 - oldest.0).min(kept_count) as usize;
-        let (mut changes, mut upto, mut bytes) = (Vec::new(), since.max(self.revision), 0);
+        let (mut changes, mut complete_through, mut bytes) = (Vec::new(), since.max(self.revision), 0);
         for change in self.changes.range(skipped..) {
             if changes.len() >= PAGE_ITEMS_MAX || bytes >= PAGE_BYTES_MAX {
-                upto = Revision(change.revision.0 - 1);
+                complete_through = Revision(change.revision.0 - 1);
                 break;
             }
             if change.key.kind == filter.kind && matches(&filter.names, &change.key.name) {
@@ -93,7 +93,7 @@ impl Directory {
                 changes.push(change.clone());
             }
         }
-        Ok((changes, upto))
+        Ok((changes, complete_through))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Scripted tests of the directory, and checks that it handles any sequence of commands from any
-//! sender.
+//! Tests for `Directory`, the catalog's replicated state, with scripted and random commands. A
+//! prefix such as `c10_` names a guarantee in `docs/reference/guarantees.md`.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use muster_proto::{Epoch, MasterId, Peer, Role, Span};
 use muster_proto::rng::Rng;
 use muster_sim::catalog::world::identity;
 
-/// A directory with a log of its own.
+/// A directory, with the log index and client sessions needed to apply commands to it.
 #[derive(Default)]
 struct Fixture {
     directory: Directory,
@@ -44,8 +44,8 @@ impl Fixture {
         )
     }
 
-    fn open(&mut self, by: &Peer) -> u64 {
-        match self.apply(by, None, CatalogCommand::OpenSession) {
+    fn open(&mut self, requester: &Peer) -> u64 {
+        match self.apply(requester, None, CatalogCommand::OpenSession) {
             CommandReply::SessionOpened { session } => session,
             reply @ (CommandReply::Done { .. }
             | CommandReply::Granted { .. }
@@ -55,17 +55,17 @@ impl Fixture {
         }
     }
 
-    /// Runs a command in the session of `by`. Checks the directory's invariants for the first 100
-    /// entries.
-    fn run(&mut self, by: &Peer, command: CatalogCommand) -> CommandReply {
-        let session = match self.sessions.get(by) {
+    /// Runs a command in the session of `requester`. Checks the directory's invariants for the
+    /// first 100 entries.
+    fn run(&mut self, requester: &Peer, command: CatalogCommand) -> CommandReply {
+        let session = match self.sessions.get(requester) {
             Some(session) => *session,
-            None => self.open(by),
+            None => self.open(requester),
         };
-        self.sessions.insert(by.clone(), session);
+        self.sessions.insert(requester.clone(), session);
         self.seq += 1;
         let seq = self.seq;
-        let reply = self.apply(by, Some(CommandId { session, seq }), command);
+        let reply = self.apply(requester, Some(CommandId { session, seq }), command);
         if self.index < 100 {
             self.directory.check();
         }
@@ -315,10 +315,10 @@ fn settings_are_compared_and_set() {
 fn c10_a_repeated_command_is_applied_once_and_a_forgotten_session_is_told() {
     let mut fixture = Fixture::default();
     let session = fixture.open(&user());
-    let op = |seq| Some(CommandId { session, seq });
-    let first = fixture.apply(&user(), op(1), put("a", b"1", Precondition::Any));
+    let command_id = |seq| Some(CommandId { session, seq });
+    let first = fixture.apply(&user(), command_id(1), put("a", b"1", Precondition::Any));
     assert_eq!(
-        fixture.apply(&user(), op(1), put("a", b"1", Precondition::Any)),
+        fixture.apply(&user(), command_id(1), put("a", b"1", Precondition::Any)),
         first
     );
     assert_eq!(
@@ -327,14 +327,14 @@ fn c10_a_repeated_command_is_applied_once_and_a_forgotten_session_is_told() {
             .map(|item| item.version),
         Some(1)
     );
-    fixture.apply(&user(), op(2), put("a", b"2", Precondition::Any));
+    fixture.apply(&user(), command_id(2), put("a", b"2", Precondition::Any));
     assert_eq!(
-        refused(&fixture.apply(&user(), op(1), put("a", b"1", Precondition::Any))),
+        refused(&fixture.apply(&user(), command_id(1), put("a", b"1", Precondition::Any))),
         Refusal::AlreadySuperseded
     );
-    let thief = identity(Role::User, "eve");
+    let other_user = identity(Role::User, "eve");
     assert_eq!(
-        refused(&fixture.apply(&thief, op(3), put("a", b"3", Precondition::Any))),
+        refused(&fixture.apply(&other_user, command_id(3), put("a", b"3", Precondition::Any))),
         Refusal::UnknownSession
     );
     // A client that opens many sessions evicts only its own. It takes many clients to evict the
@@ -343,7 +343,7 @@ fn c10_a_repeated_command_is_applied_once_and_a_forgotten_session_is_told() {
     for _ in 0..CATALOG_SESSIONS_MAX {
         fixture.open(&greedy);
     }
-    let late = fixture.apply(&user(), op(1), put("a", b"1", Precondition::Any));
+    let late = fixture.apply(&user(), command_id(1), put("a", b"1", Precondition::Any));
     assert_eq!(
         refused(&late),
         Refusal::AlreadySuperseded,
@@ -353,7 +353,7 @@ fn c10_a_repeated_command_is_applied_once_and_a_forgotten_session_is_told() {
         fixture.open(&identity(Role::User, &format!("u{number}")));
     }
     assert_eq!(
-        refused(&fixture.apply(&user(), op(2), put("a", b"2", Precondition::Any))),
+        refused(&fixture.apply(&user(), command_id(2), put("a", b"2", Precondition::Any))),
         Refusal::UnknownSession
     );
     fixture.directory.check();
@@ -379,7 +379,7 @@ fn user_raises_the_command_version_one_step_at_a_time() {
 
 #[test]
 fn only_the_owner_can_replace_the_project_that_claims_a_name() {
-    let (mut fixture, by) = (Fixture::default(), master("fold"));
+    let (mut fixture, requester) = (Fixture::default(), master("fold"));
     let name = key(KeyKind::Project, "fold");
     let claim = |id, owner: &str, epoch, replaces| CatalogCommand::Claim {
         key: name.clone(),
@@ -397,7 +397,7 @@ fn only_the_owner_can_replace_the_project_that_claims_a_name() {
         epoch: Epoch(1),
     };
     assert_eq!(
-        refused(&fixture.run(&by, claim(1, "ada", 1, false))),
+        refused(&fixture.run(&requester, claim(1, "ada", 1, false))),
         Refusal::NeedsUpgrade
     );
     fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
@@ -415,7 +415,7 @@ fn only_the_owner_can_replace_the_project_that_claims_a_name() {
         (release(3), true),
         (claim(2, "eve", 1, false), true),
     ] {
-        let reply = fixture.run(&by, command.clone());
+        let reply = fixture.run(&requester, command.clone());
         if is_done {
             assert!(
                 matches!(reply, CommandReply::Done { .. }),
@@ -444,7 +444,7 @@ fn set_primary(id: u64, epoch: u32, standby: Option<u64>, expect: u64) -> Catalo
 
 #[test]
 fn the_record_of_a_primary_outlasts_its_name_and_fences_earlier_epochs() {
-    let (mut fixture, by) = (Fixture::default(), master("fold"));
+    let (mut fixture, requester) = (Fixture::default(), master("fold"));
     fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
     let name = key(KeyKind::Project, "fold");
     let claim = |id, epoch| CatalogCommand::Claim {
@@ -488,7 +488,7 @@ fn the_record_of_a_primary_outlasts_its_name_and_fences_earlier_epochs() {
         ),
         (claim(2, 1), None),
     ] {
-        let reply = fixture.run(&by, command.clone());
+        let reply = fixture.run(&requester, command.clone());
         let is_done = matches!(reply, CommandReply::Done { .. });
         assert_eq!((!is_done).then(|| refused(&reply)), refusal, "{command:?}");
     }
@@ -496,11 +496,11 @@ fn the_record_of_a_primary_outlasts_its_name_and_fences_earlier_epochs() {
 
 #[test]
 fn at_its_limit_the_catalog_forgets_the_oldest_primary_without_a_standby() {
-    let (mut fixture, by) = (Fixture::default(), master("fold"));
+    let (mut fixture, requester) = (Fixture::default(), master("fold"));
     fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
 
     for id in 1..=muster_proto::limits::PRIMARIES_MAX as u64 + 1 {
-        fixture.run(&by, set_primary(id, 1, (id == 1).then_some(9), 0));
+        fixture.run(&requester, set_primary(id, 1, (id == 1).then_some(9), 0));
     }
 
     let is_kept = |id| {
@@ -516,9 +516,9 @@ fn at_its_limit_the_catalog_forgets_the_oldest_primary_without_a_standby() {
 fn nothing_grows_without_a_limit() {
     let mut fixture = Fixture::default();
     let big = vec![0; 16 << 10];
-    let full = (0..)
+    let replies = (0..)
         .map(|number| fixture.run(&user(), put(&format!("s{number}"), &big, Precondition::Any)));
-    let count = full
+    let count = replies
         .take_while(|reply| matches!(reply, CommandReply::Done { .. }))
         .count();
     assert!(
@@ -610,24 +610,24 @@ fn changes_come_in_order_without_gaps_or_not_at_all() {
         kind: KeyKind::Setting,
         names: Pattern::Prefix("n3".to_owned()),
     };
-    let (mut since, mut seen) = (Revision(0), 0);
+    let (mut since, mut change_count) = (Revision(0), 0);
     loop {
-        let (changes, upto) = fixture
+        let (changes, complete_through) = fixture
             .directory
             .changes(since, &filter)
             .expect("all are kept");
         assert!(
             changes
                 .iter()
-                .all(|change| change.revision > since && change.revision <= upto)
+                .all(|change| change.revision > since && change.revision <= complete_through)
         );
-        seen += changes.len();
-        if upto == since {
+        change_count += changes.len();
+        if complete_through == since {
             break;
         }
-        since = upto;
+        since = complete_through;
     }
-    assert_eq!(seen, 429);
+    assert_eq!(change_count, 429);
     for _ in 0..CHANGES_KEPT_MAX {
         fixture.run(&user(), put("other", b"", Precondition::Any));
     }
@@ -649,22 +649,22 @@ fn c5_a_damaged_snapshot_is_refused() {
     restored.check();
     assert_eq!(restored.hash(), fixture.directory.hash());
     assert_eq!(restored.to_snapshot(), bytes);
-    for at in 0..bytes.len() {
-        let mut bad = bytes.clone();
-        bad[at] ^= 0x10;
+    for offset in 0..bytes.len() {
+        let mut corrupted = bytes.clone();
+        corrupted[offset] ^= 0x10;
         assert_eq!(
-            Directory::from_snapshot(&bad).err(),
+            Directory::from_snapshot(&corrupted).err(),
             Some(InvalidSnapshot::Damaged),
-            "byte {at}"
+            "byte {offset}"
         );
         assert!(
-            Directory::from_snapshot(&bytes[..at]).is_err(),
-            "cut at {at}"
+            Directory::from_snapshot(&bytes[..offset]).is_err(),
+            "cut at {offset}"
         );
     }
 }
 
-/// Draws a command, well-formed or not.
+/// Returns a random command, which may be malformed.
 fn draw(rng: &mut Rng) -> CatalogCommand {
     let kind = KeyKind::ALL[rng.below(KeyKind::ALL.len() as u64) as usize];
     let name = ["a", "b", "east/f1", "", "-", "0000000000000001", "x\n"][rng.below(7) as usize];
@@ -714,22 +714,22 @@ fn draw(rng: &mut Rng) -> CatalogCommand {
 fn random_commands_keep_two_directories_equal_and_consistent() {
     for seed in 0..40 {
         let mut rng = Rng::new(seed);
-        let (mut one, mut other) = (Fixture::default(), Fixture::default());
+        let (mut original, mut replica) = (Fixture::default(), Fixture::default());
         for step in 0..400 {
             let role = Role::ALL[rng.below(5) as usize];
-            let by = identity(role, ["p", "q"][rng.below(2) as usize]);
+            let requester = identity(role, ["p", "q"][rng.below(2) as usize]);
             let (session, seq) = (rng.below(40), rng.below(50));
-            let op = rng.permille(800).then_some(CommandId { session, seq });
+            let command_id = rng.permille(800).then_some(CommandId { session, seq });
             let command = draw(&mut rng);
-            let reply = one.apply(&by, op, command.clone());
-            assert_eq!(other.apply(&by, op, command), reply);
+            let reply = original.apply(&requester, command_id, command.clone());
+            assert_eq!(replica.apply(&requester, command_id, command), reply);
             if step % 50 == 0 {
-                one.directory.check();
-                // One directory is restored from a snapshot.
-                other.directory =
-                    Directory::from_snapshot(&one.directory.to_snapshot()).expect("it is whole");
+                original.directory.check();
+                // Round-trip through a snapshot, which must not change later behaviour.
+                replica.directory =
+                    Directory::from_snapshot(&original.directory.to_snapshot()).expect("it is whole");
             }
-            assert_eq!(one.directory.hash(), other.directory.hash());
+            assert_eq!(original.directory.hash(), replica.directory.hash());
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The bytes of journal records, of the log's commands, of snapshots and of messages between
-//! replicas.
+//! Golden-file tests that pin the encoding of journal records, log commands, snapshots and messages
+//! between replicas.
 
 use muster_catalog::{CatalogRecord, Directory, LogUpdate, Proposal};
 use muster_proto::catalog::raft::{
@@ -46,8 +46,8 @@ fn grant() -> Grant {
     }
 }
 
-/// Returns a sample of the next kind of command. The exhaustive match forces a sample for every new
-/// kind.
+/// Returns a sample of the variant that follows `command`. The exhaustive match forces a sample to
+/// be added for every new variant.
 fn next(command: &CatalogCommand) -> Option<CatalogCommand> {
     let (project, lease) = (key(KeyKind::Project, "fold"), Span::secs(60));
     let value = Value::Project(Project {
@@ -141,7 +141,7 @@ fn commands() -> Vec<CatalogCommand> {
 }
 
 fn proposals(command_version: u16) -> Vec<u8> {
-    let ops = [
+    let command_ids = [
         None,
         Some(CommandId {
             session: 300,
@@ -150,7 +150,7 @@ fn proposals(command_version: u16) -> Vec<u8> {
     ];
     let proposal = |(number, command)| Proposal {
         requester: identity(Role::User, "ada"),
-        id: ops[number % 2],
+        id: command_ids[number % 2],
         command,
     };
     let commands = commands()
@@ -162,7 +162,7 @@ fn proposals(command_version: u16) -> Vec<u8> {
         .collect()
 }
 
-/// A directory with an item of each kind that clients make, and sessions.
+/// Returns a directory with sessions and with one item of each kind that clients create.
 fn directory() -> Directory {
     let mut directory = Directory::default();
     for (number, (requester, command)) in registrations().into_iter().enumerate() {
@@ -200,17 +200,17 @@ fn registrations() -> Vec<(Peer, CatalogCommand)> {
         let (key, expect) = (key(kind, name), Precondition::Any);
         (user(), CatalogCommand::Put { key, value, expect })
     };
-    let one_of_each = commands();
-    let project = one_of_each
+    let samples = commands();
+    let project = samples
         .iter()
         .find(|command| matches!(command, CatalogCommand::Register { .. }));
-    let invite = one_of_each
+    let invite = samples
         .iter()
         .find(|command| matches!(command, CatalogCommand::Invite { .. }));
     let first = [(identity(Role::Master, "m1"), project), (user(), invite)];
     let first = first
         .into_iter()
-        .filter_map(|(by, command)| Some((by, command?.clone())));
+        .filter_map(|(requester, command)| Some((requester, command?.clone())));
     first
         .chain([
             put(KeyKind::Setting, "a/b", Value::Setting(vec![1, 2])),
@@ -268,10 +268,10 @@ fn log_update() -> CatalogRecord {
     })
 }
 
-/// One body of each kind that wire version 1 has.
+/// Returns a sample of the variant that follows `body`, among the variants in wire version 1.
 fn next_body(body: &MessageBody) -> Option<MessageBody> {
     let (index, commit, context) = (300, 299, vec![1, 2]);
-    let denied = VoteResult::Rejected {
+    let rejection = VoteResult::Rejected {
         commit,
         commit_term: 2,
     };
@@ -294,7 +294,7 @@ fn next_body(body: &MessageBody) -> Option<MessageBody> {
         },
         MessageBody::RequestVote { .. } => MessageBody::VoteResponse {
             kind: VoteKind::Vote,
-            result: denied,
+            result: rejection,
         },
         MessageBody::VoteResponse { .. } => MessageBody::SnapshotChunk(SnapshotChunk {
             index,
@@ -349,7 +349,7 @@ fn forwarded_messages() -> Vec<u8> {
 }
 
 fn events() -> Vec<(&'static str, CatalogRecord)> {
-    let next = |event: &CatalogRecord| match event {
+    let next = |record: &CatalogRecord| match record {
         CatalogRecord::Created(..) => Some(log_update()),
         CatalogRecord::LogUpdated(_) => None,
     };

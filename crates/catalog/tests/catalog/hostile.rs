@@ -1,5 +1,5 @@
-//! C9: no message from a replica makes another replica panic. The generated messages are almost
-//! valid, because obviously invalid messages are easy to reject.
+//! Fuzzes a replica with forged peer messages, to check that none makes it panic (guarantee C9).
+//! The messages are almost valid, because obviously invalid messages are easy to reject.
 
 use muster_catalog::{
     CatalogRecord, CatalogReplica, Config, Directory, InitialRole, NewStorage, ReplicaInput,
@@ -30,7 +30,7 @@ struct Victim {
 }
 
 impl Victim {
-    /// Takes a running replica out of a catalog of three.
+    /// Takes the running replica on `host` out of a simulated three-replica catalog.
     fn of(world: &mut CatalogWorld, host: usize) -> Self {
         let others = world
             .hosts
@@ -77,12 +77,12 @@ impl Victim {
         self.node.handle(Time(self.now), input, &mut out);
         for output in out {
             match output {
-                ReplicaOutput::Record(event) => {
+                ReplicaOutput::Record(record) => {
                     self.lsn += 1;
                     let mut bytes = Vec::new();
-                    event.encode(&mut bytes);
+                    record.encode(&mut bytes);
                     assert!(bytes.len() < 16 << 20, "a record fits the journal");
-                    assert_eq!(CatalogRecord::decode(&bytes), Ok(event));
+                    assert_eq!(CatalogRecord::decode(&bytes), Ok(record));
                 }
                 ReplicaOutput::Send { message, .. } => {
                     self.sent += 1;
@@ -100,7 +100,7 @@ impl Victim {
     fn feed_forged_message(&mut self, rng: &mut Rng) {
         let status = self.node.status();
         let near = [status.committed, status.applied, status.committed + 3, 0];
-        let mut draw = Draw {
+        let mut generator = Draw {
             rng,
             near,
             term: status.term,
@@ -109,7 +109,7 @@ impl Victim {
             entries: &self.entries,
             frozen: self.node.directory(),
         };
-        let (from, message) = draw.message();
+        let (from, message) = generator.message();
         self.feed(ReplicaInput::Message { from, message });
         self.now += rng.below(20_000);
         match rng.below(8) {
@@ -124,7 +124,7 @@ impl Victim {
                 let peer = identity(Role::Catalog, "c0");
                 self.feed(ReplicaInput::LinkUp { node, peer });
             }
-            // A long silence makes the replica start an election.
+            // Let time pass without messages, so that the replica starts an election.
             5 if rng.permille(300) => {
                 for _ in 0..25 {
                     self.now += 100_000;
@@ -301,7 +301,7 @@ impl Draw<'_> {
             1 => vec![7; 30],
             _ => [owner, 1, self.rng.below(4)]
                 .iter()
-                .flat_map(|word| word.to_le_bytes())
+                .flat_map(|part| part.to_le_bytes())
                 .collect(),
         }
     }
@@ -320,31 +320,31 @@ impl Draw<'_> {
         let mut nodes: Vec<NodeId> = self.others.to_vec();
         nodes.push(self.victim);
         nodes.sort_unstable();
-        let some = |rng: &mut Rng, chances| {
-            let mut some: Vec<NodeId> = nodes
+        let subset = |rng: &mut Rng, permille| {
+            let mut subset: Vec<NodeId> = nodes
                 .iter()
                 .copied()
-                .filter(|_| rng.permille(chances))
+                .filter(|_| rng.permille(permille))
                 .collect();
             if rng.permille(30) {
-                some.reverse();
+                subset.reverse();
             }
-            some
+            subset
         };
         let membership = Membership {
-            voters: some(self.rng, 700),
+            voters: subset(self.rng, 700),
             outgoing: if self.rng.permille(300) {
-                some(self.rng, 500)
+                subset(self.rng, 500)
             } else {
                 Vec::new()
             },
             learners: if self.rng.permille(300) {
-                some(self.rng, 300)
+                subset(self.rng, 300)
             } else {
                 Vec::new()
             },
             learners_next: if self.rng.permille(200) {
-                some(self.rng, 300)
+                subset(self.rng, 300)
             } else {
                 Vec::new()
             },
@@ -366,20 +366,20 @@ impl Draw<'_> {
 
 fn fuzz(victim: &mut Victim, seed: u64) -> usize {
     let mut rng = Rng::new(seed);
-    let mut lies = 0;
-    while lies < 400 && !victim.halted {
+    let mut forged_count = 0;
+    while forged_count < 400 && !victim.halted {
         victim.feed_forged_message(&mut rng);
-        lies += 1;
+        forged_count += 1;
     }
     if !victim.halted {
         victim.node.check();
     }
-    lies
+    forged_count
 }
 
 #[test]
 fn c9_no_lie_ends_a_leader_or_a_follower() {
-    let (mut lies, mut sent) = (0, 0);
+    let (mut forged_count, mut sent) = (0, 0);
     for seed in 0..150 {
         let mut world = formed(seed % 7, 3, CatalogMutant::None);
         let leader = world.current_leader().expect("there is one");
@@ -389,22 +389,22 @@ fn c9_no_lie_ends_a_leader_or_a_follower() {
             (leader + 1) % 3
         };
         let mut victim = Victim::of(&mut world, host);
-        lies += fuzz(&mut victim, seed);
+        forged_count += fuzz(&mut victim, seed);
         sent += victim.sent;
     }
     assert!(
-        lies > 20_000 && sent > 10_000,
-        "{lies} lies, {sent} answers"
+        forged_count > 20_000 && sent > 10_000,
+        "{forged_count} lies, {sent} answers"
     );
 }
 
 #[test]
 fn c9_no_lie_ends_one_that_waits_to_be_added() {
-    let mut lies = 0;
+    let mut forged_count = 0;
     for seed in 0..150 {
         let mut world = formed(seed % 7, 3, CatalogMutant::None);
         let mut victim = Victim::joiner(&mut world, seed + 99);
-        lies += fuzz(&mut victim, seed);
+        forged_count += fuzz(&mut victim, seed);
     }
-    assert!(lies > 20_000, "{lies} lies");
+    assert!(forged_count > 20_000, "{forged_count} lies");
 }

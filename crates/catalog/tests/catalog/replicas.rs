@@ -1,4 +1,5 @@
-//! Scripted tests of replicas: elections, reads, deadlines, leases, membership and restarts.
+//! Scripted tests of simulated replicas: elections, reads, deadlines, leases, membership and
+//! restarts. A prefix such as `c3_` names a guarantee in `docs/reference/guarantees.md`.
 
 use muster_catalog::COMMAND_VERSION;
 use muster_proto::catalog::{
@@ -24,7 +25,7 @@ pub fn formed(seed: u64, hosts: usize, mutant: CatalogMutant) -> CatalogWorld {
     while !operator.is_membership_durable(&world) && world.run_until_due(until) {
         let due = std::mem::take(&mut world.due_clients);
         due.iter()
-            .filter(|who| **who == OPERATOR_ID)
+            .filter(|client| **client == OPERATOR_ID)
             .for_each(|_| operator.wake(&mut world));
         world.responses.clear();
     }
@@ -36,9 +37,9 @@ fn user() -> Peer {
     identity(Role::User, "ada")
 }
 
-/// Lets time pass.
-fn advance_time(world: &mut CatalogWorld, span: u64) {
-    let until = world.now + span;
+/// Runs the simulation for `micros` microseconds, discarding responses.
+fn advance_time(world: &mut CatalogWorld, micros: u64) {
+    let until = world.now + micros;
     while world.run_until_due(until) {
         world.due_clients.clear();
         world.responses.clear();
@@ -46,10 +47,10 @@ fn advance_time(world: &mut CatalogWorld, span: u64) {
     }
 }
 
-fn open(world: &mut CatalogWorld, host: usize, by: &Peer) -> u64 {
+fn open(world: &mut CatalogWorld, host: usize, requester: &Peer) -> u64 {
     match world.request_and_wait(
         host,
-        by,
+        requester,
         CatalogOperation::Command(None, CatalogCommand::OpenSession),
     ) {
         Some(Response::Applied(CommandReply::SessionOpened { session })) => session,
@@ -82,11 +83,11 @@ fn values(response: Option<Response>) -> Vec<Value> {
 
 fn write(world: &mut CatalogWorld, session: u64, seq: u64, value: u8) -> Option<Response> {
     let leader = world.current_leader().expect("there is one");
-    let op = Some(CommandId { session, seq });
+    let command_id = Some(CommandId { session, seq });
     world.request_and_wait(
         leader,
         &user(),
-        CatalogOperation::Command(op, put(1, value)),
+        CatalogOperation::Command(command_id, put(1, value)),
     )
 }
 
@@ -150,10 +151,10 @@ fn c3_a_minority_says_so_before_the_deadline_and_gives_what_it_has_if_asked() {
     others
         .iter()
         .for_each(|host| world.kill_process(*host, 60 * SECOND));
-    let begun = world.now;
+    let started_at = world.now;
     let read = world.request_and_wait(leader, &user(), get(1, Freshness::Linearizable));
     assert_eq!(read, Some(Response::Error(RequestError::NoQuorum)));
-    assert!(world.now - begun < 5 * SECOND, "before the client gives up");
+    assert!(world.now - started_at < 5 * SECOND, "before the client gives up");
     let command = world.request_and_wait(
         leader,
         &user(),
@@ -210,14 +211,14 @@ fn c2_with_one_of_three_or_two_of_five_lost_writes_go_on_within_five_seconds() {
         while world.current_leader().is_none() {
             advance_time(&mut world, 20_000);
         }
-        let done = write(&mut world, session, 2, 8);
+        let response = write(&mut world, session, 2, 8);
         let is_done = matches!(
-            done,
+            response,
             Some(Response::Applied(CommandReply::Done { version: 2, .. }))
         );
-        assert!(is_done, "{done:?}");
-        let took = world.now - lost;
-        assert!(took < 5 * SECOND, "seed {seed}: {} ms", took / 1_000);
+        assert!(is_done, "{response:?}");
+        let elapsed = world.now - lost;
+        assert!(elapsed < 5 * SECOND, "seed {seed}: {} ms", elapsed / 1_000);
     }
 }
 
@@ -231,22 +232,22 @@ fn a_lease_expires_unless_it_is_renewed() {
     };
     let masters = ["kept", "left"].map(|name| identity(Role::Master, name));
     let mut sessions = Vec::new();
-    for by in &masters {
-        let session = open(&mut world, leader, by);
+    for requester in &masters {
+        let session = open(&mut world, leader, requester);
         sessions.push(session);
         let command = CatalogCommand::Register {
-            key: key(&by.name),
+            key: key(&requester.name),
             value: Value::Project(Project::default()),
             lease: Span::secs(10),
         };
-        let done = world.request_and_wait(
+        let response = world.request_and_wait(
             leader,
-            by,
+            requester,
             CatalogOperation::Command(Some(CommandId { session, seq: 1 }), command),
         );
         assert!(
-            matches!(done, Some(Response::Applied(CommandReply::Done { .. }))),
-            "{done:?}"
+            matches!(response, Some(Response::Applied(CommandReply::Done { .. }))),
+            "{response:?}"
         );
     }
     for seq in 2..6 {
@@ -255,14 +256,14 @@ fn a_lease_expires_unless_it_is_renewed() {
             key: key("kept"),
             value: None,
         };
-        let op = Some(CommandId {
+        let command_id = Some(CommandId {
             session: sessions[0],
             seq,
         });
         let leader = world.current_leader().expect("there is one");
         assert!(
             world
-                .request_and_wait(leader, &masters[0], CatalogOperation::Command(op, renew))
+                .request_and_wait(leader, &masters[0], CatalogOperation::Command(command_id, renew))
                 .is_some()
         );
     }
@@ -291,8 +292,8 @@ fn a_lease_expires_unless_it_is_renewed() {
 fn paused_catalog_keeps_registrations() {
     let mut world = CatalogWorld::new(5, 1, CatalogMutant::None, GOOD);
     world.start_all();
-    let by = identity(Role::Master, "fold");
-    let session = open(&mut world, 0, &by);
+    let requester = identity(Role::Master, "fold");
+    let session = open(&mut world, 0, &requester);
     let key = Key {
         kind: KeyKind::Project,
         name: "fold".to_owned(),
@@ -306,22 +307,22 @@ fn paused_catalog_keeps_registrations() {
         world
             .request_and_wait(
                 0,
-                &by,
+                &requester,
                 CatalogOperation::Command(Some(CommandId { session, seq: 1 }), command)
             )
             .is_some()
     );
     world.hosts[0].paused_until = world.now + 3_600 * SECOND;
     advance_time(&mut world, 3_605 * SECOND);
-    let is_there = |world: &CatalogWorld| {
+    let is_registered = |world: &CatalogWorld| {
         world.hosts[0]
             .replica
             .as_ref()
             .is_some_and(|node| node.directory().get(&key).is_some())
     };
-    assert!(is_there(&world), "it may have been renewed all the while");
+    assert!(is_registered(&world), "it may have been renewed all the while");
     advance_time(&mut world, 10 * SECOND);
-    assert!(!is_there(&world), "it was not");
+    assert!(!is_registered(&world), "it was not");
 }
 
 #[test]
@@ -340,13 +341,13 @@ fn watch_waits_for_a_change_and_delivers_it() {
         .expect("it is up")
         .directory()
         .revision();
-    let nothing = world.request_and_wait(
+    let idle_response = world.request_and_wait(
         follower,
         &user(),
         CatalogOperation::Watch(since, filter.clone()),
     );
     assert_eq!(
-        nothing,
+        idle_response,
         Some(Response::Changes {
             changes: Vec::new(),
             revision: since
@@ -369,16 +370,16 @@ fn watch_waits_for_a_change_and_delivers_it() {
             .0
             > 0
     );
-    let mut told = None;
+    let mut notification = None;
     let until = world.now + 5 * SECOND;
-    while told.is_none() && world.run_until_due(until) {
+    while notification.is_none() && world.run_until_due(until) {
         world.due_clients.clear();
-        told = std::mem::take(&mut world.responses)
+        notification = std::mem::take(&mut world.responses)
             .into_iter()
             .find(|(request, _)| *request == watch);
     }
-    let Some((_, Response::Changes { changes, revision })) = told else {
-        panic!("{told:?}");
+    let Some((_, Response::Changes { changes, revision })) = notification else {
+        panic!("{notification:?}");
     };
     assert_eq!((changes.len(), revision), (1, Revision(since.0 + 1)));
 }
@@ -387,30 +388,30 @@ fn watch_waits_for_a_change_and_delivers_it() {
 fn a_change_of_membership_that_makes_no_sense_is_refused() {
     let mut world = formed(7, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("there is one");
-    let (own, other) = (
+    let (leader_id, other) = (
         world.hosts[leader].storage,
         world.member_of((leader + 1) % 3),
     );
-    for bad in [
+    for invalid_change in [
         MembershipChange::AddLearner(other),
-        MembershipChange::Promote(own),
-        MembershipChange::Replace { old: own, new: own },
+        MembershipChange::Promote(leader_id),
+        MembershipChange::Replace { old: leader_id, new: leader_id },
     ] {
         let response = world.request_and_wait(
             leader,
             &user(),
-            CatalogOperation::ChangeMembership(bad.clone()),
+            CatalogOperation::ChangeMembership(invalid_change.clone()),
         );
         assert_eq!(
             response,
             Some(Response::Error(RequestError::InvalidChange)),
-            "{bad:?}"
+            "{invalid_change:?}"
         );
     }
     let response = world.request_and_wait(
         (leader + 1) % 3,
         &user(),
-        CatalogOperation::ChangeMembership(MembershipChange::Remove(own)),
+        CatalogOperation::ChangeMembership(MembershipChange::Remove(leader_id)),
     );
     assert!(
         matches!(
@@ -426,18 +427,18 @@ fn a_leader_that_is_removed_leaves_and_the_others_go_on() {
     let mut world = formed(8, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("there is one");
     let session = open(&mut world, leader, &user());
-    let own = world.hosts[leader].storage;
+    let leader_id = world.hosts[leader].storage;
     assert_eq!(
         world.request_and_wait(
             leader,
             &user(),
-            CatalogOperation::ChangeMembership(MembershipChange::Remove(own))
+            CatalogOperation::ChangeMembership(MembershipChange::Remove(leader_id))
         ),
         Some(Response::MembershipChanged)
     );
     advance_time(&mut world, 5 * SECOND);
     let next = world.current_leader().expect("there is another");
-    assert_ne!(world.hosts[next].storage, own);
+    assert_ne!(world.hosts[next].storage, leader_id);
     assert!(matches!(
         write(&mut world, session, 1, 7),
         Some(Response::Applied(CommandReply::Done { .. }))
@@ -448,15 +449,15 @@ fn a_leader_that_is_removed_leaves_and_the_others_go_on() {
 fn oversized_command_and_unsupported_version_are_not_proposed() {
     let mut world = formed(9, 1, CatalogMutant::None);
     let session = open(&mut world, 0, &user());
-    let long = CatalogCommand::Put {
+    let oversized = CatalogCommand::Put {
         key: setting_key(1),
         value: Value::Setting(vec![0; 1 << 20]),
         expect: Precondition::Any,
     };
-    let fence = CatalogCommand::SetCommandVersion {
+    let unsupported_version = CatalogCommand::SetCommandVersion {
         version: COMMAND_VERSION + 1,
     };
-    for (seq, command, refusal) in [(1, long, Refusal::Malformed), (2, fence, Refusal::Outdated)] {
+    for (seq, command, refusal) in [(1, oversized, Refusal::Malformed), (2, unsupported_version, Refusal::Outdated)] {
         let command = CatalogOperation::Command(Some(CommandId { session, seq }), command);
         assert_eq!(
             world.request_and_wait(0, &user(), command),
@@ -471,8 +472,8 @@ fn c7_states_are_compared_every_thousand_entries() {
     let leader = world.current_leader().expect("there is one");
     let session = open(&mut world, leader, &user());
     for seq in 1..=1_200 {
-        let what = CatalogOperation::Command(Some(CommandId { session, seq }), put(seq % 10, 1));
-        world.request(leader, &user(), Span::secs(5), what);
+        let operation = CatalogOperation::Command(Some(CommandId { session, seq }), put(seq % 10, 1));
+        world.request(leader, &user(), Span::secs(5), operation);
         if seq % 100 == 0 {
             advance_time(&mut world, SECOND / 2);
         }
@@ -492,24 +493,24 @@ fn c7_a_replica_whose_state_is_not_the_leaders_stops() {
     let mut world = formed(11, 1, CatalogMutant::None);
     let session = open(&mut world, 0, &user());
     for seq in 1..=1_100 {
-        let what = CatalogOperation::Command(Some(CommandId { session, seq }), put(seq % 10, 1));
-        world.request(0, &user(), Span::secs(5), what);
+        let operation = CatalogOperation::Command(Some(CommandId { session, seq }), put(seq % 10, 1));
+        world.request(0, &user(), Span::secs(5), operation);
         advance_time(&mut world, u64::from(seq % 100 == 0) * SECOND);
     }
-    let lie = CatalogCommand::CheckHash {
+    let wrong_hash = CatalogCommand::CheckHash {
         index: 1_000,
         hash: 1,
     };
     let response = world.request_and_wait(
         0,
         &identity(Role::Catalog, "c9"),
-        CatalogOperation::Command(None, lie),
+        CatalogOperation::Command(None, wrong_hash),
     );
     assert_eq!(response, None);
-    let broken = world.violation.expect("the world has seen it stop");
+    let violation = world.violation.expect("the world has seen it stop");
     assert!(
-        broken.contains("after entry 1000 the state hashes to"),
-        "{broken}"
+        violation.contains("after entry 1000 the state hashes to"),
+        "{violation}"
     );
 }
 
@@ -556,14 +557,14 @@ fn new_replica_receives_a_large_snapshot_despite_loss_and_duplication() {
             value: Value::Setting(vec![seq as u8; 16 << 10]),
             expect: Precondition::Any,
         };
-        let done = world.request_and_wait(
+        let response = world.request_and_wait(
             0,
             &user(),
             CatalogOperation::Command(Some(CommandId { session, seq }), command),
         );
         assert!(
-            matches!(done, Some(Response::Applied(CommandReply::Done { .. }))),
-            "{done:?}"
+            matches!(response, Some(Response::Applied(CommandReply::Done { .. }))),
+            "{response:?}"
         );
     }
     world.start_process(1);
@@ -574,7 +575,7 @@ fn new_replica_receives_a_large_snapshot_despite_loss_and_duplication() {
     while !operator.is_membership_durable(&world) && world.run_until_due(until) {
         let due = std::mem::take(&mut world.due_clients);
         due.iter()
-            .filter(|who| **who == OPERATOR_ID)
+            .filter(|client| **client == OPERATOR_ID)
             .for_each(|_| operator.wake(&mut world));
         world.responses.clear();
         assert_eq!(world.violation, None);
