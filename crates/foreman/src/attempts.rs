@@ -1,7 +1,8 @@
-//! The leases of the site: from their assignment to their spooled result.
+//! Tracks each task attempt at the site, from the moment a parent (a master or another foreman)
+//! leases it until its result is in the spool, the foreman's durable store of results.
 //!
-//! This module owns `SiteLeases`: the stage of each lease, the scheduler and the arriving results.
-//! It pins files in the cache, sends over the links, and records results. Leases are not durable.
+//! The central type is `SiteLeases`, which holds the stage of each lease, the scheduler and the
+//! results that are still being downloaded. Leases are kept only in memory.
 //!
 //! A task enters `leases` and waits for its inputs, and then `placement` assigns it to a child.
 //! `leases_ahead` holds a task back until its predecessors have succeeded. `recall`, `stragglers`

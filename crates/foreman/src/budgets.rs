@@ -1,4 +1,5 @@
-//! Enforces the site's budgets. They depend only on the site's ledger, so they hold without a master.
+//! Enforces the site's budgets, which limit the core time that a project or person may use. Budgets
+//! are checked against the site's own usage ledger, so they apply even when no master is connected.
 
 use muster_proto::machine::Deadline;
 use muster_proto::reason::NoteKind;
@@ -9,8 +10,7 @@ use crate::attempts::releases::return_unstarted;
 use crate::links::projects::charged_project;
 use crate::{Foreman, SiteRules};
 
-/// Schedules the budget checks. A check visits every running attempt, so it does not run in every
-/// turn.
+/// Rate-limits budget checks, because each check visits every running attempt.
 #[derive(Debug, Default)]
 pub(crate) struct BudgetTimer {
     earliest: Time,
@@ -26,7 +26,7 @@ impl BudgetTimer {
     }
 }
 
-/// How much of a budget is used, and how fast that grows.
+/// The core time charged to a budget, and the millicores that are currently adding to it.
 #[derive(Default)]
 struct Spending {
     used: Span,
@@ -34,7 +34,8 @@ struct Spending {
 }
 
 impl Foreman {
-    /// Finds the spent budgets, and sends the unstarted leases that they cover back to the masters.
+    /// Finds exhausted budgets and gives back the unstarted leases that they cover. Schedules the
+    /// next check for when another budget could run out.
     pub(crate) fn check_budgets(&mut self, now: Time) {
         if self.policy.rules.budgets.is_empty() && self.policy.spent.is_empty() {
             return;
@@ -45,7 +46,7 @@ impl Foreman {
             }
             return;
         }
-        let (mut spent, mut waits) = (Vec::new(), Vec::new());
+        let (mut spent, mut times_until_spent) = (Vec::new(), Vec::new());
         for budget in &self.policy.rules.budgets {
             let Some(Spending {
                 used,
@@ -57,7 +58,7 @@ impl Foreman {
             if used >= budget.core_time {
                 spent.push(budget.clone());
             } else {
-                waits.extend(
+                times_until_spent.extend(
                     (budget.core_time - used)
                         .0
                         .saturating_mul(1_000)
@@ -65,7 +66,7 @@ impl Foreman {
                 );
             }
         }
-        let wait = waits
+        let wait = times_until_spent
             .into_iter()
             .min()
             .map(|wait| Span(wait).clamp(INTERVAL_MIN, INTERVAL_MAX));
@@ -88,7 +89,8 @@ impl Foreman {
         }
     }
 
-    /// Names the budgets that are nearly spent or spent, except for other projects' budgets (F6).
+    /// Returns a warning for each budget that is at least 90% spent. A parent is not shown other
+    /// projects' budgets (guarantee F6).
     pub(crate) fn budget_notes(&self, now: Time, link: LinkId) -> impl Iterator<Item = NoteKind> {
         let SiteRules {
             budgets, contact, ..
@@ -100,7 +102,7 @@ impl Foreman {
                 .parents
                 .routes()
                 .filter(|(_, route)| *route == link);
-            let concerns_reader = budget
+            let is_visible = budget
                 .project
                 .as_ref()
                 .zip(self.links.parents.peer_at(link))
@@ -109,7 +111,7 @@ impl Foreman {
                         || routes
                             .any(|(master, _)| charged_project(self.spool(), master) == project)
                 });
-            (concerns_reader && used.0 >= budget.core_time.0 / 10 * 9).then(|| {
+            (is_visible && used.0 >= budget.core_time.0 / 10 * 9).then(|| {
                 NoteKind::BudgetLow {
                     budget: budget.clone(),
                     used,

@@ -1,8 +1,8 @@
-//! The durable state, which is rebuilt by replaying the journal, and the formats of the journal's
-//! records.
+//! The foreman's durable state, called the spool, and the journal from which it is rebuilt.
 //!
-//! This module owns the results that were acknowledged to children, and the files that masters
-//! retain here. It reads no live state. Its only effects are the records that `journal` appends.
+//! The spool holds the results that the foreman has acknowledged to children, and the files that it
+//! retains for masters. This module does not depend on the foreman's in-memory state. Its only
+//! effects are the records that `journal` appends.
 //!
 //! The `Spooled` event (see `event`) adds a result to the `spool`. `Released` removes the result
 //! after its master has acknowledged it.

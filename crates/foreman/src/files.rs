@@ -1,7 +1,7 @@
-//! The files of the site's cache, and the space that they take.
+//! Manages the files in the site's cache and their disk space.
 //!
-//! This module tracks the work that waits for free space. It fetches and evicts files, and parks or
-//! returns the leases that need them.
+//! This module fetches and evicts files. When the disk is full, it parks leases (makes them wait
+//! for free space) or gives them back to the parent.
 //!
 //! `staging` requests the inputs of a lease. `fetches` handles each finished download, and `inputs`
 //! marks the lease as ready when its last input arrives. `site_data` reads inputs from the site's

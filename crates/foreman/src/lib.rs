@@ -13,18 +13,20 @@
 //!                        └───────> Parked ─────┘
 //! ```
 //!
-//! A lease ahead is Waiting between Staging and Ready, until its predecessors have succeeded here.
+//! A task that was leased before its predecessors finished (a *lease ahead*) has an extra stage,
+//! `Waiting`, between `Staging` and `Ready`.
 //!
-//! Only the [`Spool`] is durable: results that were acknowledged to workers, and the reserves.
-//! Leases live as long as the process. After a crash the workers' inventories tell which attempts still run, and the
-//! masters lease the other tasks again. A foreman without a link to its masters goes on working.
+//! Only the [`Spool`] is durable. It holds the results that were acknowledged to workers, and the
+//! *reserves*: tasks that the site may start while their master is unreachable. Leases are kept in
+//! memory. After a crash, each worker sends an *inventory* of the attempts that it still runs, and
+//! the masters lease the other tasks again. A foreman keeps working without a link to its masters.
 //!
 //! Foremen may have foremen as parents, to any depth: nothing here depends on whether a parent is a
 //! master.
 //!
-//! [`Foreman`] is a set of parts that own their state. Its own methods only route an input to them
-//! (`routing`) and order their steps (`turn`). Every other function names the parts that it may
-//! touch in its parameters.
+//! [`Foreman`] consists of components that each own their state. It routes each input to them
+//! (`routing`), and runs their steps in order on the tick that ends a batch of inputs (`turn`).
+//! Other functions take the components that they need as parameters.
 //!
 //! # Where to change what
 //!
@@ -81,7 +83,7 @@ use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 use crate::views::activity::SiteReports;
 
-/// A request of a foreman to its driver.
+/// An effect that the foreman asks its driver to perform.
 pub type Effect = Output<SpoolEvent, LocalRequest>;
 
 /// The settings of a foreman.
@@ -91,7 +93,7 @@ pub struct ForemanConfig {
     pub name: String,
     /// Seed of the scheduler's random choices.
     pub seed: u64,
-    /// Bytes that the site's cache may hold beyond the needed files.
+    /// The maximum size of the cached files that nothing currently needs.
     pub cache_bytes_max: u64,
     /// The last record that a compaction replaced. Replay starts after it.
     pub compacted: Lsn,
@@ -111,9 +113,9 @@ pub struct Foreman {
     links: SiteLinks,
     copies: MasterCopies,
     offers: ChildOffers,
-    /// After a restart, the inventories of workers that may still run tasks.
+    /// After a restart, tracks the workers that may still run tasks and have not sent an inventory.
     awaited: Option<AwaitedInventories>,
-    /// The time after the start by which masters and workers have had a chance to reconnect.
+    /// When the startup period ends, in which masters and workers are expected to reconnect.
     settled_at: Time,
     reserves: reserves::SiteReserves,
     pools: PoolTracker,
@@ -130,17 +132,18 @@ pub struct Foreman {
 
     queries: UserQueries,
     ledger: Option<Box<muster_sched::Ledger>>,
-    /// The rows from the logs of earlier releases, until the first turn records them.
+    /// Usage imported from the logs of earlier releases. The first tick journals it.
     imported_usage: Vec<muster_proto::usage::UsageRow>,
     budget_timer: budgets::BudgetTimer,
-    /// `None` where no view reads it, as in simulations.
+    /// Activity reports. `None` if nothing displays them, as in simulations.
     activity: Option<Box<SiteReports>>,
-    /// Whether the next tick has effects to hand out.
+    /// Whether there is pending work for the next tick.
     needs_tick: bool,
 }
 
 impl Foreman {
-    /// Creates a foreman from the events of its spool and the files of its store; both are empty for a new one.
+    /// Creates a foreman from the files in its store and its journal events. Both are empty on the
+    /// first start.
     pub fn new(
         now: Time,
         config: ForemanConfig,
@@ -154,7 +157,7 @@ impl Foreman {
             lsn.0 += 1;
         }
         let mut cache = Cache::new(config.cache_bytes_max, files);
-        let results = spool.results.values().flat_map(|ran| ran.files());
+        let results = spool.results.values().flat_map(|run_result| run_result.files());
         results.for_each(|file| cache.insert_pinned(file));
         for ((_, digest), bytes) in &spool.retained {
             let (digest, bytes) = (*digest, *bytes);
@@ -190,14 +193,14 @@ impl Foreman {
         }
     }
 
-    /// Sets how long the tasks of a disconnected site below this one stay there.
+    /// Sets how long a disconnected child site keeps its tasks.
     #[must_use]
     pub fn with_site_grace(mut self, grace: muster_sched::SiteGrace) -> Self {
         self.links.children.set_site_grace(grace);
         self
     }
 
-    /// Makes `policy` choose the child of each task.
+    /// Sets the policy that chooses a child for each task.
     pub fn set_placement_policy(
         &mut self,
         policy: std::sync::Arc<dyn muster_sched::PlacementPolicy>,
@@ -205,25 +208,24 @@ impl Foreman {
         self.leases.sched.set_placement_policy(policy);
     }
 
-    /// Sets the site's name, which the foreman uses to distinguish its own data and workers from
-    /// the sites below.
+    /// Sets the site's name, which distinguishes its data and workers from those of child sites.
     #[must_use]
     pub fn with_site(mut self, site: String) -> Self {
         self.links.site = Some(site);
         self
     }
 
-    /// Makes the foreman count workers by pool, for its status and its parents.
+    /// Enables counting workers by pool, for the foreman's status and its parents.
     #[must_use]
     pub fn with_pool_table(mut self) -> Self {
         self.pools.enable_table();
         self
     }
 
-    /// Makes the foreman report its activity. `own` is its identity.
+    /// Enables activity reports. `identity` is this foreman's identity.
     #[must_use]
-    pub fn with_activity(mut self, own: Peer) -> Self {
-        self.activity = Some(Box::new(SiteReports::new(own)));
+    pub fn with_activity(mut self, identity: Peer) -> Self {
+        self.activity = Some(Box::new(SiteReports::new(identity)));
         self
     }
 
@@ -232,7 +234,8 @@ impl Foreman {
         self.journal.spool()
     }
 
-    /// Whether the foreman holds no lease, result or needed file. Retained files are ignored.
+    /// Returns whether the foreman holds no lease, result or needed file. Retained files are
+    /// ignored.
     pub fn is_idle(&self) -> bool {
         self.leases.by_task.is_empty()
             && self.leases.arrivals.is_empty()
@@ -253,7 +256,7 @@ impl Foreman {
             .collect()
     }
 
-    /// Whether a draining foreman has handed out all effects.
+    /// Returns whether the foreman is draining and has emitted all its effects.
     pub fn is_drained(&self) -> bool {
         self.policy.is_draining && !self.needs_tick
     }
@@ -278,7 +281,7 @@ impl Machine for Foreman {
             at: Time(0),
             why: "a turn has something to hand out",
         });
-        // A site that is not open places and recalls nothing, so these would stay due.
+        // Ignore these deadlines while the site places no tasks, because no tick would clear them.
         let placement = [self.recalls.deadline(), self.leases.sched.deadline()];
         let placement = placement
             .into_iter()

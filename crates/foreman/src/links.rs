@@ -1,8 +1,9 @@
-//! The parents and children of the site, and what the site offers to whom.
+//! The foreman's connections to its parents (masters or other foremen) and its children (workers or
+//! other foremen).
 //!
-//! This module owns the routes to masters, the offers of children and the rules of the site. It
-//! begins and ends leases through `attempts`. `parents` and `children` handle the inputs from the
-//! two kinds of peer.
+//! This module tracks the route to each master, the resources that children offer, and the site's
+//! access rules. `parents` and `children` handle the frames from the two kinds of peer, and call
+//! `attempts` to create and end leases.
 //!
 //! `offers` sums the resources of the children, limited by `site_rules`. The site accepts a task
 //! from a parent if `projects` and `master_copies` allow it to serve the task's master. `masters`

@@ -1,4 +1,5 @@
-//! Reserves: tasks that the site may start while their master is away (F8).
+//! Reserves: waiting tasks that a master hands to the site in advance, so that the site has work to
+//! start while the master is unreachable (guarantee F8). Each task in a reserve is an *entry*.
 //!
 //! ```text
 //!          added             link lost              placed            result
@@ -34,11 +35,11 @@ use crate::{Effect, Foreman, SiteState, SpoolEvent};
 use inputs::ReserveInputs;
 pub(crate) use restarts::is_kept_at_site;
 
-/// The live state of the reserves. It has the same masters as the durable state.
+/// The in-memory state of the reserves. It has the same masters as `StoredReserves`.
 #[derive(Debug, Default)]
 pub(crate) struct SiteReserves {
     by_master: BTreeMap<MasterId, LiveReserve>,
-    /// Whether the site had no space for further results at the end of the last turn.
+    /// Whether the site had no space for more results at the last tick.
     lacks_space: bool,
     /// Whether the site's rules forbid reserves. This is false until the rules are read after a start.
     are_forbidden: bool,
@@ -83,7 +84,7 @@ impl SiteReserves {
         })
     }
 
-    /// Asks for a turn at a time in the future.
+    /// Schedules a check no later than `at`, unless that time has passed.
     fn check_at(&mut self, now: Time, at: Time) {
         if at > now {
             self.next_check = Some(self.next_check.map_or(at, |earlier| earlier.min(at)));
@@ -92,10 +93,11 @@ impl SiteReserves {
 }
 
 impl Foreman {
-    /// Returns the reserve that the site asks its masters for.
+    /// Returns the size and limits of the reserve that the site requests from its masters.
     pub(crate) fn reserve_offer(&self) -> Option<ReserveOffer> {
         let (rules, bytes) = (&self.policy.rules, self.cache.reserve_bytes_max());
-        // The limit follows the free space of the disk. Rounding it avoids a new offer for each file.
+        // Round the byte limit down. It tracks the free disk space, so every stored file would
+        // otherwise trigger a new offer.
         let unit = 1 << bytes.max(1).ilog2().saturating_sub(3);
         self.allows_reserves().then(|| ReserveOffer {
             span: rules.reserve.min(RESERVE_LIFETIME),
@@ -106,7 +108,7 @@ impl Foreman {
         })
     }
 
-    /// Applies a master's change of its reserve.
+    /// Applies a master's update to its reserve.
     pub(crate) fn change_reserve(
         &mut self,
         now: Time,
@@ -137,7 +139,8 @@ impl Foreman {
         });
         match spool.reserves.by_master.get(&master) {
             None => self.record_contact(now, master, out),
-            // A master sends withdrawals before additions, but the site adds restarted tasks too.
+            // Tolerate twice the limit. A master stays within it by sending withdrawals before
+            // additions, but the site also adds entries for the tasks that it restarts.
             Some(reserve) if reserve.entries.len() > 2 * RESERVED_TASKS_MAX => {
                 return out.push(Output::Close {
                     link,
@@ -154,7 +157,8 @@ impl Foreman {
         self.add_entries(master, added, out);
     }
 
-    /// Records the drains of a master with a reserve, so that they hold after a restart.
+    /// Journals the drain windows of a master that has a reserve, so that they still apply after a
+    /// restart.
     pub(crate) fn record_drains(&mut self, link: LinkId, drains: &Drains, out: &mut Vec<Effect>) {
         let reserve = self.stored_reserves().by_master.get(&drains.master);
         if self.links.parents.brings(link, drains.master)
@@ -168,7 +172,8 @@ impl Foreman {
         }
     }
 
-    /// Applies new rules. The next turn drops the reserves, or activates the entries that the rules allow.
+    /// Applies changed site rules. The next tick drops the reserves, or reactivates the entries
+    /// that the rules allow.
     pub(crate) fn apply_reserve_rule(&mut self) {
         self.reserves.are_forbidden = !self.allows_reserves();
         self.masters_with_reserve()
@@ -185,7 +190,7 @@ impl Foreman {
         }
     }
 
-    /// Describes the reserves of the masters that the reader may know of.
+    /// Returns the status of each non-empty reserve whose master satisfies `is_visible`.
     pub(crate) fn reserve_statuses(
         &self,
         is_visible: impl Fn(MasterId) -> bool,
@@ -226,7 +231,8 @@ impl Foreman {
 
     fn allows_reserves(&self) -> bool {
         let rules = &self.policy.rules;
-        // A site that is closed by day needs its reserve for the night.
+        // Keep reserves while closed, because a site that closes during the day needs them at
+        // night.
         rules.reserve > Span::ZERO && matches!(rules.state, SiteState::Open | SiteState::Closed)
     }
 

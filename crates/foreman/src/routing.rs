@@ -1,7 +1,8 @@
-//! Passes each input to the part that it concerns.
+//! Dispatches each of the foreman's inputs to the component that handles it.
 //!
-//! An input that takes several steps has its handler in `links::parents`, `links::children`,
-//! `attempts::results` or `files::fetches`. Work that many inputs can share waits for `turn`.
+//! The longer handlers are in `links::parents`, `links::children`, `attempts::results` and
+//! `files::fetches`. Work that can be batched across inputs is deferred to the next tick (see
+//! `turn`).
 
 use muster_proto::machine::{Input, Output, Relation, StoreEvent};
 use muster_proto::wire::{
@@ -20,7 +21,7 @@ use crate::views::demand::SiteAnswer;
 use crate::{Effect, Foreman, ForemanInput, LocalRequest, SiteRules};
 
 impl Foreman {
-    /// Passes an input other than the tick to the part that it concerns.
+    /// Dispatches any input other than a tick.
     pub(crate) fn route(&mut self, now: Time, input: Input<ForemanInput>, out: &mut Vec<Effect>) {
         if may_concern_pools(&input) && self.pools.has_asked(OWN_POOLS) {
             out.push(Output::Local(LocalRequest::WakePools));
@@ -55,7 +56,8 @@ impl Foreman {
             ),
             Input::Store(StoreEvent::Measured(space)) => {
                 self.cache.set_space(now, space);
-                // The failed write may have come from a task that uses the same disk.
+                // Evict unused files after any write found the disk full, because tasks may share
+                // this disk.
                 self.disk.is_clean_requested |= space.was_full;
             }
             Input::Store(StoreEvent::Stalls(stalls)) => self.offers.set_stalled(stalls.holds_work),
@@ -71,9 +73,9 @@ impl Foreman {
                 self.budget_timer = BudgetTimer::default();
                 self.apply_reserve_rule();
             }
-            Input::Local(ForemanInput::OwnPools { pools, room }) => {
+            Input::Local(ForemanInput::OwnPools { pools, room: capacity }) => {
                 self.meter_jobs(now, &pools, out);
-                self.answer_own_pools(pools, room, out)
+                self.answer_own_pools(pools, capacity, out)
             }
             Input::Local(ForemanInput::Written(answer)) => {
                 let missed = self.writes.missed_file(&answer);
@@ -170,9 +172,9 @@ impl Foreman {
                     job_ends::send_job_end(links, ended, out);
                 }
             }
-            Frame::TimeLeft(left) => self.set_time_left(now, link, left.span),
-            Frame::PoolCapacity(room) => {
-                let demand = self.demand_for(link, room.workers, out);
+            Frame::TimeLeft(time_left) => self.set_time_left(now, link, time_left.span),
+            Frame::PoolCapacity(capacity) => {
+                let demand = self.demand_for(link, capacity.workers, out);
                 out.push(muster_sched::send_now(link, demand));
             }
             Frame::Demand(demand) => self.accept_demand(link, demand, out),
@@ -186,7 +188,8 @@ impl Foreman {
                 .find_data(links, journal, policy, link, find, out),
             Frame::ReadOutput(read) => self.read_output(link, read, out),
             Frame::ReadOutputReply(reply) => {
-                // A foreman of an earlier release answers a write request with this frame.
+                // A foreman from an older release answers a write request with this frame, so fail
+                // any pending write with this number.
                 let (ask, result) = (reply.ask, Err(WriteFailure::NotWritable));
                 self.writes
                     .answer(cache, Some(link), DataWritten { ask, result }, out);
@@ -253,9 +256,9 @@ impl Foreman {
     fn explain(&mut self, now: Time, link: LinkId, subject: ExplainSubject, out: &mut Vec<Effect>) {
         match subject {
             ExplainSubject::File(digest) => {
-                let own = self.cache.explain(digest);
+                let local_explanation = self.cache.explain(digest);
                 self.queries
-                    .ask_about_file(now, link, digest, own, &self.links.children, out);
+                    .ask_about_file(now, link, digest, local_explanation, &self.links.children, out);
             }
             ExplainSubject::Task(_) | ExplainSubject::Tasks(..) => out.push(Output::Close {
                 link,
@@ -264,9 +267,9 @@ impl Foreman {
         }
     }
 
-    /// Notes a parent's waiting tasks, and announces them to the idle pools of foremen below.
+    /// Stores a parent's waiting tasks, and announces them to child foremen whose pools are idle.
     fn accept_demand(&mut self, link: LinkId, demand: Demand, out: &mut Vec<Effect>) {
-        let idle = if demand.tasks.is_empty() {
+        let idle_children = if demand.tasks.is_empty() {
             Vec::new()
         } else {
             self.pools.take_idle()
@@ -279,7 +282,7 @@ impl Foreman {
             link,
             demand.tasks,
         );
-        for child in idle {
+        for child in idle_children {
             let demand = demand::current_demand(
                 &mut self.pools,
                 &self.leases.sched,
@@ -308,12 +311,12 @@ impl Foreman {
         )
     }
 
-    /// Answers the pools in the foreman's own process, in the same way as an operator's pools on a
-    /// link.
-    fn answer_own_pools(&mut self, pools: Pools, room: u32, out: &mut Vec<Effect>) {
+    /// Answers the pools that run in the foreman's process, treating them like pools that an
+    /// operator runs over a link.
+    fn answer_own_pools(&mut self, pools: Pools, capacity: u32, out: &mut Vec<Effect>) {
         self.pools.add_operator(OWN_POOLS);
         self.accept_pools(OWN_POOLS, pools);
-        let demand = self.demand_for(OWN_POOLS, room, out);
+        let demand = self.demand_for(OWN_POOLS, capacity, out);
         let children = Vec::from_iter(
             self.links
                 .children
@@ -328,7 +331,7 @@ impl Foreman {
         ))));
     }
 
-    /// Handles a lost link, of a parent, a child or a user.
+    /// Handles a lost link to a parent, a child or a user.
     fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
         self.meter_disconnect(now, link, out);
         self.links.outbox.disconnect(link);
@@ -355,7 +358,7 @@ impl Foreman {
         }
     }
 
-    /// Applies new rules.
+    /// Applies new site rules.
     fn set_rules(&mut self, rules: SiteRules) {
         let Self {
             leases,
@@ -364,7 +367,7 @@ impl Foreman {
             policy,
             ..
         } = self;
-        let serves_others =
+        let has_access_changed =
             rules.people != policy.rules.people || rules.projects != policy.rules.projects;
         let has_new_limit = rules.cores_milli_max != policy.rules.cores_milli_max;
         if rules.drains != policy.rules.drains {
@@ -375,7 +378,7 @@ impl Foreman {
         }
         policy.rules = rules;
         links.parents.request_update();
-        if serves_others {
+        if has_access_changed {
             links.parents.withdraw_refusals();
         }
         if has_new_limit {
@@ -394,7 +397,7 @@ impl Foreman {
     }
 }
 
-/// Returns whether an input may bring demand to idle pools.
+/// Returns whether an input may give idle pools a reason to start workers.
 fn may_concern_pools(input: &Input<ForemanInput>) -> bool {
     matches!(
         input,
@@ -408,6 +411,5 @@ fn may_concern_pools(input: &Input<ForemanInput>) -> bool {
     ) || matches!(input, Input::Frame { frame: Frame::Demand(demand), .. } if !demand.tasks.is_empty())
 }
 
-/// The key of the foreman's own pools in the tables that are indexed by link. Drivers number their
-/// links from 1.
+/// A pseudo link id for the pools in the foreman's process. Real link ids start at 1.
 const OWN_POOLS: LinkId = LinkId(0);

@@ -1,4 +1,5 @@
-//! Runs the work that inputs have deferred to the end of a turn, in a fixed order.
+//! The end of a turn. A turn is a batch of inputs followed by a tick. Inputs defer most of their
+//! work to the tick, which runs it in a fixed order.
 
 use muster_proto::Time;
 use muster_sched::send_now;
@@ -12,47 +13,50 @@ use crate::{Effect, Foreman};
 impl Foreman {
     /// Finishes a turn by emitting the effects of its inputs.
     ///
-    /// Each step comes after the steps that give it work, and frames come after the records that
-    /// they wait for. A step that leaves work for an earlier one asks for another turn.
+    /// Each step runs after the steps that give it work, and frames are sent after the records that
+    /// they depend on. A step that creates work for an earlier step sets `needs_turn`.
     pub(crate) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.leases.needs_turn = false;
-        // Otherwise the timers of the two summaries would keep restarting each other.
-        let is_for_backlog =
+        // A tick caused only by the backlog timer must not restart the activity timer in step 7.
+        // Otherwise the two timers would keep restarting each other.
+        let is_backlog_tick =
             !self.needs_tick && self.backlog.deadline().is_some_and(|due| due.at <= now);
 
-        // 1. Timers change which children can run which tasks. Leases that no child can run are
-        //    returned.
+        // 1. Run the timers that change which children can run which tasks, and give back the
+        //    leases that no child can run.
         self.expire_children(now, out);
         self.update_children(now);
         self.record_own_usage(now, out);
         self.check_budgets(now);
 
-        // 2. Free space goes to deferred results first, then to the inputs of parked leases.
+        // 2. Give free disk space to postponed results first, then to the inputs of waiting leases.
         self.use_free_space(out);
         self.writes.follow_fetches(&mut self.cache, out);
 
-        // 3. The reserves of absent masters become leases, and ready leases get slots.
+        // 3. Queue the tasks that disconnected masters left in reserve, and assign ready leases to
+        //    slots.
         self.restart_lost(out);
         self.update_reserves(now, out);
         if self.policy.is_open() && !self.offers.is_stalled() {
             self.fill_slots(now, out);
         }
 
-        // 4. Leases end. A parent's recall takes only the tasks that got no slot in step 3.
+        // 4. End leases. A parent's recall takes only the tasks that got no slot in step 3.
         self.end_leases(now, out);
 
-        // 5. Frames are sent once the records of the earlier steps are durable.
+        // 5. Send frames, which are held until the records from the earlier steps are durable.
         self.send_frames(out);
 
-        // 6. Files are deleted when no step can pin one any more. The offer says whether the disk
-        // is still full then, and must not overtake the report of a refused task.
+        // 6. Evict files, now that the steps above have pinned what they need. Send the offer
+        //    afterwards, because it says whether the disk is still full, and must not overtake the
+        //    report of a refused task.
         self.disk.evict_files(&mut self.cache, &self.journal, out);
         self.stage_reserves(now, out);
         self.send_offer(out);
 
-        // 7. Summaries describe the state that the turn leaves.
+        // 7. Report the resulting state.
         if let Some(activity) = &mut self.activity
-            && (!is_for_backlog || activity.deadline().is_some())
+            && (!is_backlog_tick || activity.deadline().is_some())
         {
             activity.report_if_due(now, &self.leases, &self.links, out);
         }
@@ -109,7 +113,8 @@ impl Foreman {
         } = self;
         let awaited = self.awaited.as_ref();
         if !self.reserves.is_empty() {
-            // A restarted attempt may go to the child whose earlier run of it is being cancelled.
+            // Send cancellations first, because a restarted attempt may be assigned to the child at
+            // which its previous run is being cancelled.
             links.outbox.flush_cancels(journal.gates(), out);
         }
         projects::yield_replaced(now, leases, cache, links, journal, awaited, out);
@@ -132,7 +137,8 @@ impl Foreman {
         self.restart_lost(out);
         let abandoned = self.abandoned_checkpoints();
         self.record_results(abandoned, out);
-        // Ending a lease may orphan leases ahead, which must not be forwarded to a child foreman.
+        // Give back the leases whose predecessors have just ended without a usable result, so that
+        // they are not forwarded to a child foreman.
         leases_ahead::return_orphaned(&mut self.leases, &mut self.cache, &mut self.links);
         if self.policy.is_open() {
             leases_ahead::forward_waiting(

@@ -1,4 +1,5 @@
-//! Keeps the site's ledger: meters the workers, logs each attempt, and sends the sums to the parents.
+//! Maintains the site's ledger of core time: meters the workers, logs each attempt, and sends
+//! hourly totals to the parents.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +15,11 @@ use crate::views::task_log::begin_of;
 use crate::{Effect, Foreman, LocalRequest, SpoolEvent};
 
 impl Foreman {
-    /// Makes the foreman keep a ledger. The links of its workers time out after `link_timeout`.
+    /// Enables the usage ledger. `link_timeout` is the time after which a silent worker is
+    /// disconnected.
     ///
-    /// `log` is the site's log of tasks. It is read only if the ledger is empty, for the tasks that ran
-    /// under earlier releases.
+    /// `log` is the site's task log. If the ledger is empty, the usage of tasks that ran under
+    /// earlier releases is imported from it.
     #[must_use]
     pub fn with_ledger(mut self, link_timeout: Span, log: impl Iterator<Item = SiteTask>) -> Self {
         let ledger = Ledger::new(self.config.name.clone(), link_timeout);
@@ -43,7 +45,8 @@ impl Foreman {
         self
     }
 
-    /// Charges the attempts that a worker's frame ends. Call this while their leases still exist.
+    /// Charges the attempts that a worker's frame reports as ended. Call this while their leases
+    /// still exist.
     pub(crate) fn meter_frame(
         &mut self,
         now: Time,
@@ -65,18 +68,18 @@ impl Foreman {
         } else if let Frame::Reports(frame) = frame {
             for report in &frame.reports {
                 let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
-                let leased = if leases.is_leased(attempt, child) {
+                let lease_cost = if leases.is_leased(attempt, child) {
                     cost_of(attempt.key)
                 } else {
                     None
                 };
-                if leased.is_some() || !self.journal.spool().results.contains_key(&attempt) {
+                if lease_cost.is_some() || !self.journal.spool().results.contains_key(&attempt) {
                     entries.extend(ledger.meter.note_end(
                         now,
                         worker,
                         attempt,
                         &report.end,
-                        leased,
+                        lease_cost,
                     ));
                 }
             }
@@ -86,7 +89,8 @@ impl Foreman {
 
     /// Charges the running attempts of a worker whose link is lost.
     pub(crate) fn meter_disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
-        // After a restart, the worker reports the whole run time again.
+        // Charge nothing during shutdown, because the worker reports the whole run time again after
+        // the restart.
         if let Some(ledger) = &mut self.ledger
             && !self.policy.is_draining
             && let Some(worker) = self.links.children.worker_at(link)
@@ -96,7 +100,7 @@ impl Foreman {
         }
     }
 
-    /// Charges the time of the batch jobs of the site's own pools.
+    /// Charges the time used by the batch jobs that the site's pools have submitted.
     pub(crate) fn meter_jobs(&mut self, now: Time, pools: &Pools, out: &mut Vec<Effect>) {
         let site = self.site_name().to_owned();
         let Some(ledger) = &mut self.ledger else {
@@ -114,7 +118,7 @@ impl Foreman {
         }
     }
 
-    /// Records the site's own charges that are due.
+    /// Journals the site's pending charges if they are due or the foreman is shutting down.
     pub(crate) fn record_own_usage(&mut self, now: Time, out: &mut Vec<Effect>) {
         if let Some(ledger) = &mut self.ledger {
             let due_by = if self.policy.is_draining {
@@ -132,7 +136,7 @@ impl Foreman {
         }
     }
 
-    /// Records the rows of a foreman below this site.
+    /// Records the usage rows that a child foreman reports.
     pub(crate) fn accept_usage(
         &mut self,
         link: LinkId,
@@ -147,7 +151,8 @@ impl Foreman {
         }
     }
 
-    /// Sends a parent the rows of batch jobs and of its own projects (F6).
+    /// Sends a parent the usage rows for batch jobs and for its own projects. It must not see other
+    /// projects (guarantee F6).
     pub(crate) fn send_usage(
         &self,
         link: LinkId,

@@ -1,4 +1,6 @@
-//! Results on their way from children to the spool.
+//! Tracks arriving results: a child has reported them, but they are not yet in the spool, the
+//! foreman's durable store of results. A result is complete once all its files are downloaded.
+//! Complete results are spooled in batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +19,7 @@ use crate::links::site_links::SiteLinks;
 /// fixed cost per result is negligible.
 pub(crate) const SPOOL_BATCH: usize = 256;
 
-/// Results whose files are being fetched from children, and complete ones that are not spooled.
+/// Results whose files are being fetched, and complete results that are not spooled yet.
 #[derive(Debug, Default)]
 pub(crate) struct SiteArrivals {
     results: BTreeMap<AttemptId, ArrivingResult>,
@@ -39,7 +41,7 @@ impl SiteArrivals {
         urgency: Urgency,
         out: &mut Vec<Effect>,
     ) -> Option<ArrivingResult> {
-        let before = self.remove(attempt);
+        let replaced = self.remove(attempt);
         if files.is_empty() {
             self.complete.push(attempt);
         }
@@ -49,7 +51,7 @@ impl SiteArrivals {
                 .start(result.link, file, urgency, Some(attempt), out);
         }
         self.results.insert(attempt, result);
-        before
+        replaced
     }
 
     /// Fetches a file that belongs to no result.
@@ -82,34 +84,35 @@ impl SiteArrivals {
         was_missing
     }
 
-    /// Returns whether a result may be complete.
+    /// Returns whether the list of complete results, which may have stale entries, is non-empty.
     pub fn has_complete(&self) -> bool {
         !self.complete.is_empty()
     }
 
-    /// Returns the attempts whose results may be complete.
+    /// Returns the attempts whose results are complete. Entries may be stale.
     pub fn complete(&self) -> impl Iterator<Item = &AttemptId> {
         self.complete.iter()
     }
 
-    /// Returns whether the complete results fill a batch or have waited long enough. Starts the delay.
+    /// Returns whether the complete results fill a batch or have waited long enough. Starts the
+    /// batching delay if it is not running.
     ///
-    /// While leases wait for slots, a delay leaves no slot idle. A result then waits for an eighth of
-    /// its run time, if another is expected meanwhile.
+    /// If leases are queued, a longer delay leaves no slot idle. In that case a result waits for an
+    /// eighth of its run time, provided that another result is expected within that time.
     pub fn is_batch_due(&mut self, now: Time, counts: Counts) -> bool {
         let first = self
             .complete
             .first()
             .and_then(|attempt| self.results.get(attempt));
-        let wall = first.map_or(0, |result| result.ran.measured.wall.0);
-        let delay = (wall / 8).min(SITE_LINGER_MAX.0);
-        let gains = counts.ready > 0 && counts.leased.saturating_mul(delay) > wall;
-        let least = Span(if gains { delay } else { 0 });
-        self.linger.is_over_after(now, self.complete.len(), least)
+        let run_time = first.map_or(0, |result| result.ran.measured.wall.0);
+        let delay = (run_time / 8).min(SITE_LINGER_MAX.0);
+        let is_delay_useful = counts.ready > 0 && counts.leased.saturating_mul(delay) > run_time;
+        let min_delay = Span(if is_delay_useful { delay } else { 0 });
+        self.linger.is_over_after(now, self.complete.len(), min_delay)
             || self.complete.len() >= SPOOL_BATCH
     }
 
-    /// Ends the delay of complete results.
+    /// Resets the batching delay.
     pub fn end_delay(&mut self) {
         self.linger.end();
     }
@@ -133,8 +136,8 @@ impl SiteArrivals {
             .inspect(|result| self.fetches.cancel(attempt, result))
     }
 
-    /// Defers all results but one. Returns the files that the deferred results release, once per
-    /// result.
+    /// Postpones the downloads of all results but one, to free disk space. Returns the already
+    /// downloaded files of the postponed results, once per result, for the caller to unpin.
     pub fn defer(&mut self) -> Vec<Digest> {
         let mut dropped = Vec::new();
         for attempt in self.fetches.defer() {
@@ -146,8 +149,8 @@ impl SiteArrivals {
         dropped
     }
 
-    /// Fetches the deferred results that may now resume. A child that has lost its link reports its
-    /// results again after it reconnects.
+    /// Restarts the postponed downloads that may now resume. Skips disconnected children, because
+    /// they report their results again after reconnecting.
     pub fn resume(&mut self, is_linked: impl Fn(LinkId) -> bool, out: &mut Vec<Effect>) {
         while let resumed @ [_, ..] = &self.fetches.take_resumed()[..] {
             for attempt in resumed {
@@ -179,7 +182,7 @@ impl SiteArrivals {
         self.results.get(&attempt)
     }
 
-    /// Returns whether a result of any attempt at a task arrives from `child`.
+    /// Returns whether a result for any attempt at the task is arriving from `child`.
     pub fn has_task_from(&self, key: TaskKey, child: ChildId) -> bool {
         let attempt_no = AttemptNo {
             epoch: Epoch(0),
@@ -207,7 +210,7 @@ impl SiteArrivals {
         self.results.is_empty()
     }
 
-    /// Returns the end of the delay.
+    /// Returns when the batching delay ends.
     pub fn deadline(&self) -> Option<Deadline> {
         self.linger.deadline()
     }
@@ -232,7 +235,7 @@ impl SiteArrivals {
     }
 }
 
-/// Unpins the files of a result that is not arriving any more.
+/// Unpins the files of `result` that have already been downloaded.
 pub(crate) fn unpin_arrived(cache: &mut Cache, result: &ArrivingResult) {
     let files: BTreeSet<Digest> = result.ran.files().map(|file| file.digest).collect();
     for digest in files.difference(&result.missing) {

@@ -1,5 +1,9 @@
-//! Tells parents which of their tasks wait for a slot here or below, and what this site could start,
-//! so that they can move tasks between sites (S1).
+//! Sends backlog reports, which tell each parent which of its tasks are queued at this site and how
+//! much capacity is free. Parents use them to move tasks between sites, so that no task waits while
+//! a suitable slot is idle elsewhere (guarantee S1).
+//!
+//! Free capacity is reported as shapes: the free resources of a worker, with the number of such
+//! workers.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +33,8 @@ impl BacklogReports {
         })
     }
 
-    /// Ends a turn: sends the reports if they are due, or starts their timer if they may have changed.
+    /// Sends the reports if they are due. Otherwise starts their timer if the backlog may have
+    /// changed.
     pub fn report_if_due(
         &mut self,
         now: Time,
@@ -66,7 +71,7 @@ impl BacklogReports {
     }
 
     fn report(&mut self, leases: &mut SiteLeases, parents: &ParentLinks, out: &mut Vec<Effect>) {
-        let (mut free, unfit) = leases.sched.free_shapes(leases.classes.values().copied());
+        let (mut free, unfit_classes) = leases.sched.free_shapes(leases.classes.values().copied());
         subtract_staging(leases, &mut free);
         let shapes = free.largest();
         let cores = shapes
@@ -78,7 +83,7 @@ impl BacklogReports {
         for key in parked(leases) {
             waiting.entry(key.master).or_default().push(key);
         }
-        let mut before = std::mem::take(&mut self.sent);
+        let mut previous_reports = std::mem::take(&mut self.sent);
         for (master, link) in parents.routes() {
             let keys = waiting.remove(&master).unwrap_or_default();
             let templates = leases
@@ -86,7 +91,7 @@ impl BacklogReports {
                 .range((master, TemplateId(0))..)
                 .take_while(|((owner, _), _)| *owner == master);
             let templates = templates
-                .filter(|(_, class)| unfit.contains(class))
+                .filter(|(_, class)| unfit_classes.contains(class))
                 .map(|((_, template), _)| *template);
             let frame = Backlog {
                 master,
@@ -97,7 +102,7 @@ impl BacklogReports {
                 }),
                 tasks: keys.iter().take(RECALLED_MAX).map(|key| key.task).collect(),
             };
-            if before.remove(&(master, link)).as_ref() != Some(&frame) {
+            if previous_reports.remove(&(master, link)).as_ref() != Some(&frame) {
                 out.push(send_now(link, frame.clone()));
             }
             self.sent.insert((master, link), frame);
@@ -106,17 +111,17 @@ impl BacklogReports {
 }
 
 impl SiteLeases {
-    /// Passes the report of a foreman below this site on to the scheduler.
+    /// Passes a child foreman's backlog report on to the scheduler.
     pub fn set_backlog(&mut self, child: ChildId, frame: &Backlog) {
-        let unfit = frame
+        let unfit_classes = frame
             .unfit_templates()
             .filter_map(|template| self.classes.get(&(frame.master, template)));
         self.sched
-            .set_backlog(child, frame, &Vec::from_iter(unfit.copied()));
+            .set_backlog(child, frame, &Vec::from_iter(unfit_classes.copied()));
     }
 }
 
-/// Returns the leases that wait for disk space, in order.
+/// Returns the tasks whose leases are waiting for disk space, sorted.
 fn parked(leases: &SiteLeases) -> Vec<TaskKey> {
     if leases.admission.first().is_none() {
         return Vec::new();
@@ -127,7 +132,8 @@ fn parked(leases: &SiteLeases) -> Vec<TaskKey> {
     keys
 }
 
-/// Subtracts the tasks that will take a slot as soon as their inputs begin to arrive.
+/// Subtracts from `free` the resources of tasks that are only waiting for their inputs, because
+/// they are about to take a slot.
 fn subtract_staging(leases: &SiteLeases, free: &mut FreeShapes) {
     let counts = leases.sched.counts();
     if free.is_empty() || leases.by_task.len() as u64 == counts.ready + counts.leased {
@@ -144,6 +150,6 @@ fn subtract_staging(leases: &SiteLeases, free: &mut FreeShapes) {
     }
 }
 
-/// The delay between a change and its report. Most tasks that wait for a shorter time are only
-/// prefetched.
+/// The delay between a change and its report. It filters out short waits, which are mostly those of
+/// prefetched tasks.
 const DELAY: Span = Span::millis(500);

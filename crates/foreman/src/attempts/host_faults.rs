@@ -1,5 +1,5 @@
-//! Moves a task that failed immediately to another host of the site, if the scheduler suspects the
-//! host (S2).
+//! Retries a task on another host of the site if it failed immediately and the scheduler suspects
+//! the host. A faulty host must not fail a task that another host could run (guarantee S2).
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(crate) fn move_if_host_fails(
     policy: &SitePolicy,
     run: LeasedRun<'_>,
 ) -> bool {
-    let LeasedRun { attempt, ran } = run;
+    let LeasedRun { attempt, ran: run_result } = run;
     let key = attempt.key;
     let Some(lease) = leases.by_task.get(&key) else {
         return false;
@@ -34,10 +34,10 @@ pub(crate) fn move_if_host_fails(
     let Some(task) = lease.assigned() else {
         return false;
     };
-    // With `--delay`, only the master can permit another start.
-    let may_move = ran.result.is_err() && !lease.is_paced() && leases.may_place_again(policy, key);
-    let judged = HostRun {
-        ran,
+    // Do not move a task submitted with `--delay`, because only the master may schedule its starts.
+    let may_move = run_result.result.is_err() && !lease.is_paced() && leases.may_place_again(policy, key);
+    let host_run = HostRun {
+        ran: run_result,
         template: &task.template,
         body: &task.body,
         scope: if may_move {
@@ -46,17 +46,17 @@ pub(crate) fn move_if_host_fails(
             MoveScope::None
         },
     };
-    let verdict = leases.sched.judge_host(now, key, judged);
+    let verdict = leases.sched.judge_host(now, key, host_run);
     if verdict == HostVerdict::Move {
         leases.counts.add_move();
         leases.sched.remove(key);
         leases.enqueue(cache, key, None);
         return true;
     }
-    if ran.result.is_err() {
-        let ran = Arc::make_mut(ran);
-        ran.moves = ran.moves.max(leases.sched.moves_of(key));
-        ran.kind_works_here |= verdict == HostVerdict::Works;
+    if run_result.result.is_err() {
+        let run_result = Arc::make_mut(run_result);
+        run_result.moves = run_result.moves.max(leases.sched.moves_of(key));
+        run_result.kind_works_here |= verdict == HostVerdict::Works;
     }
     false
 }

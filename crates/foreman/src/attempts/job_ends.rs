@@ -1,5 +1,6 @@
-//! Tells masters which attempts were interrupted because a worker's batch job ended, and why the
-//! job ended (S2).
+//! Tells masters which attempts were interrupted because a worker's batch job ended, and why it
+//! ended. A master uses this to fail a task that no job can finish, instead of retrying it forever
+//! (guarantee S2).
 
 use muster_proto::wire::{CutAttempt, JobEnded};
 use muster_proto::{LinkId, Span, Time};
@@ -37,8 +38,8 @@ pub(crate) fn note_departure(
     );
 }
 
-/// Reports the end of a batch job to the master, if the master is connected. A dropped report is
-/// harmless, because a later job end of the same kind has the same effect.
+/// Reports the end of a batch job to the master, if the master is connected. Dropping the report is
+/// harmless, because the master gets another if a later job ends in the same way.
 pub(crate) fn send_job_end(links: &SiteLinks, frame: JobEnded, out: &mut Vec<Effect>) {
     if let Some(link) = links.parents.link_to(frame.master) {
         out.push(send_now(link, frame));

@@ -1,4 +1,8 @@
-//! The leases of the site, their stages, and the changes of stage that all other modules use.
+//! The site's lease table, the stages of a lease, and the transitions between them.
+//!
+//! A lease is *adopted* if the foreman learned of it from a child that was already running it. A
+//! *lease ahead* was granted before the task's predecessors finished. A *speculative run* is a
+//! second copy of a slow attempt. A scheduler *class* groups tasks with the same requirements.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,10 +28,10 @@ use crate::links::parent_links::ParentLinks;
 use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 
-/// The leases of the site, with the queue that each stage waits in.
+/// The site's leases, and the queues in which they wait.
 ///
-/// A lease and its queue change together: a parked lease is in `admission`, a waiting one in
-/// `successors`, a ready or leased one in `sched`, and an ended one in `arrivals`.
+/// A lease's stage determines its queue: `admission` for `Parked`, `successors` for `Waiting`,
+/// `sched` for `Ready` and `Leased`, and `arrivals` for `Arriving`.
 #[derive(Debug)]
 pub(crate) struct SiteLeases {
     pub by_task: LeaseMap,
@@ -37,27 +41,26 @@ pub(crate) struct SiteLeases {
     pub arrivals: SiteArrivals,
     /// The scheduler's class of each template that a lease has used.
     pub(super) classes: BTreeMap<(MasterId, TemplateId), ClassId>,
-    /// Leases that were too large for a child's disk, with a lower bound of the bytes that they
-    /// need.
+    /// Tasks that did not fit on a child's disk, with a lower bound on the bytes that they need.
     pub too_large: BTreeMap<TaskKey, u64>,
     pub counts: AttemptCounts,
-    /// Runs that have ended early, and whose master may not know that. A link can be dead for
-    /// several seconds before the foreman notices.
+    /// Runs that ended early. They are remembered because the report may not have reached the
+    /// master: a link can be dead for several seconds before the foreman notices.
     pub unconfirmed: Vec<(TaskKey, Lease, EarlyEnd)>,
-    /// Whether to check for stranded leases, because a lease has become ready or may have lost the
-    /// last child that could run it.
+    /// Whether to look for stranded leases, which no child can run. Set when a lease becomes ready
+    /// or may have lost its last suitable child.
     pub may_have_stranded: bool,
     /// Whether a lease may belong to a project that was replaced.
     pub may_have_replaced: bool,
-    /// Whether this turn has left work for the next one.
+    /// Whether work is left over, so that the foreman needs another tick immediately.
     pub needs_turn: bool,
 }
 
-/// The leases by task. A hash table, because each task causes several look-ups, far apart in memory; code that iterates
-/// over it sorts what it finds.
+/// The leases by task. A hash map is used for speed, because each task causes several scattered
+/// lookups. Code that iterates over it must sort the results to stay deterministic.
 pub(crate) type LeaseMap = FxHashMap<TaskKey, Lease>;
 
-/// How a run has ended before its task was finished.
+/// How a run ended without finishing its task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EarlyEnd {
     Lost(Loss),
@@ -93,7 +96,7 @@ pub(crate) enum LeasedTask {
 /// A task as a parent assigned it.
 #[derive(Debug)]
 pub(crate) struct AssignedTask {
-    /// The template's number at its master.
+    /// The id that the master gave the template.
     pub template_id: TemplateId,
     pub template: Arc<Template>,
     pub body: TaskBody,
@@ -108,7 +111,8 @@ pub(crate) enum LeaseStage {
     Parked,
     /// Waiting for inputs that are being fetched.
     Staging { missing: u32 },
-    /// Waiting for predecessors, here or at the foreman below that holds them.
+    /// Waiting for predecessors. `child` is set if the lease was forwarded to the child foreman
+    /// that holds them.
     Waiting { child: Option<ChildId> },
     /// In the scheduler's queue.
     Ready,
@@ -131,7 +135,7 @@ impl Lease {
         }
     }
 
-    /// The task, unless it was adopted.
+    /// Returns the task's definition, or `None` for an adopted lease.
     pub fn assigned(&self) -> Option<&AssignedTask> {
         match &self.task {
             LeasedTask::Assigned(task) => Some(task),
@@ -156,7 +160,7 @@ impl Lease {
         }
     }
 
-    /// Whether the lease was granted before the task's predecessors had outcomes.
+    /// Returns whether the lease was granted before the task's predecessors had outcomes.
     pub fn is_ahead(&self) -> bool {
         let lease = self.assigned().and_then(|task| task.body.lease_ahead());
         lease.is_some_and(|ahead| ahead.attempt_no == self.attempt_no)
@@ -194,8 +198,8 @@ impl Lease {
         Span(self.run_time(now).0.saturating_sub(saved))
     }
 
-    /// Whether the master may be waiting for this attempt to start, because the submit has a start
-    /// interval.
+    /// Returns whether the task may have a start interval (`--delay`), in which case the master
+    /// waits for it to start. Assumed true for an adopted lease.
     pub fn is_paced(&self) -> bool {
         self.assigned()
             .is_none_or(|task| task.template.start_interval.is_some())
@@ -210,7 +214,7 @@ impl Lease {
 }
 
 impl AssignedTask {
-    /// The name of the first input with these contents.
+    /// Returns the name of the first input with this digest.
     pub fn input_name(&self, digest: Digest) -> Option<RelPath> {
         let input = inputs(&self.template, &self.body).remove(&digest)?;
         Some(input.name.clone())
@@ -248,13 +252,15 @@ impl SiteLeases {
             counts: AttemptCounts::default(),
             unconfirmed: Vec::new(),
             may_have_stranded: false,
-            // The spool may name a replaced project whose attempts are adopted.
+            // Check once at startup, because the spool may name a replaced project whose attempts
+            // get adopted.
             may_have_replaced: true,
             needs_turn: false,
         }
     }
 
-    /// Puts a lease whose inputs are all here into the scheduler's queue. It goes to `avoid` only if no other child could run it.
+    /// Queues a lease whose inputs are available. The scheduler picks the child `avoid` only if no
+    /// other child could run the task.
     pub fn enqueue(&mut self, cache: &mut Cache, key: TaskKey, avoid: Option<ChildId>) {
         let Some(lease) = self.by_task.get_mut(&key) else {
             return;
@@ -312,7 +318,7 @@ impl SiteLeases {
         self.lose(cache, links, key, Loss::Evicted);
     }
 
-    /// Leases an attempt to the child that runs it already.
+    /// Creates a lease for an attempt that `child` is already running.
     pub fn adopt(&mut self, child: ChildId, held: &HeldAttempt, clock: RunClock) {
         let (AttemptId { key, attempt_no }, resources) = (held.attempt, held.resources);
         let class = self.sched.acquire_class(ClassSpec {
@@ -365,23 +371,24 @@ impl SiteLeases {
         }
     }
 
-    /// Keeps the leases with this template number from being sent to a child again. Leases that a
-    /// child holds continue as after a restart, and the others are returned.
+    /// Discards the task definitions that use a template, so that they are never sent to a child
+    /// again. Leases that a child holds become adopted leases, and the others go back to the
+    /// parent.
     pub fn forget_tasks_of(
         &mut self,
         now: Time,
         cache: &mut Cache,
         links: &mut SiteLinks,
         master: MasterId,
-        number: TemplateId,
+        template_id: TemplateId,
     ) {
-        let has_number = |lease: &Lease| {
+        let uses_template = |lease: &Lease| {
             lease
                 .assigned()
-                .is_some_and(|task| task.template_id == number)
+                .is_some_and(|task| task.template_id == template_id)
         };
         let leases = self.by_task.iter();
-        let leases = leases.filter(|(key, lease)| key.master == master && has_number(lease));
+        let leases = leases.filter(|(key, lease)| key.master == master && uses_template(lease));
         let mut keys: Vec<TaskKey> = leases.map(|(key, _)| *key).collect();
         keys.sort_unstable();
         for key in keys {
@@ -434,24 +441,24 @@ impl SiteLeases {
         let Some(lease) = self.end(cache, links, key) else {
             return;
         };
-        let has_begun = matches!(
+        let has_started = matches!(
             lease.stage,
             LeaseStage::Leased { .. } | LeaseStage::Arriving
         );
-        if lease.is_ahead() && !has_begun {
+        if lease.is_ahead() && !has_started {
             loss = Loss::Returned;
         }
         if loss != Loss::Returned {
             self.counts.add_loss(loss);
         }
         links.report(key, lease.attempt_no, AttemptEnd::Lost(loss));
-        if has_begun && (loss != Loss::Returned || links.parents.link_to(key.master).is_none()) {
+        if has_started && (loss != Loss::Returned || links.parents.link_to(key.master).is_none()) {
             self.unconfirmed.push((key, lease, EarlyEnd::Lost(loss)));
         }
     }
 
-    /// Whether a lease that a child has returned may be assigned to another child. A lease that was
-    /// adopted after a restart cannot be reassigned.
+    /// Returns whether a lease that a child gave back may be assigned to another child. Adopted and
+    /// revoked leases may not.
     pub fn may_place_again(&self, policy: &SitePolicy, key: TaskKey) -> bool {
         policy.is_open()
             && self
@@ -460,7 +467,7 @@ impl SiteLeases {
                 .is_some_and(|lease| lease.assigned().is_some() && !lease.is_revoked)
     }
 
-    /// Whether `child` holds the lease of this attempt.
+    /// Returns whether `child` holds the lease for this attempt.
     pub fn is_leased(&self, attempt: AttemptId, child: ChildId) -> bool {
         let lease = self.by_task.get(&attempt.key);
         lease.is_some_and(|lease| {
@@ -468,7 +475,7 @@ impl SiteLeases {
         })
     }
 
-    /// Whether the task's current lease is for this attempt.
+    /// Returns whether the task's current lease is for this attempt.
     pub fn has_lease(&self, attempt: AttemptId) -> bool {
         let lease = self.by_task.get(&attempt.key);
         lease.is_some_and(|lease| lease.attempt_no == attempt.attempt_no)
@@ -489,7 +496,7 @@ impl SiteLeases {
         }
     }
 
-    /// Replaces a task's original run by its speculative one. Returns whether there is one.
+    /// Replaces a task's original run with its speculative run. Returns `false` if it has none.
     pub fn promote_speculative_run(&mut self, key: TaskKey) -> bool {
         let child = self.sched.end_first_run(key);
         if let (Some(child), Some(lease)) = (child, self.by_task.get_mut(&key)) {
@@ -498,7 +505,7 @@ impl SiteLeases {
         child.is_some()
     }
 
-    /// Lets the cache evict the inputs of a lease. Its parent still has them.
+    /// Lets the cache evict a lease's inputs. They can be fetched from the parent again.
     pub fn unpin_inputs(&mut self, cache: &mut Cache, key: TaskKey) {
         if let Some(lease) = self.by_task.get_mut(&key)
             && std::mem::take(&mut lease.pins_inputs)
@@ -518,7 +525,7 @@ impl SiteLeases {
         }
     }
 
-    /// Whether this attempt was forwarded to the foreman `child` as a lease ahead.
+    /// Returns whether this attempt was forwarded to the foreman `child` as a lease ahead.
     pub fn is_forwarded(&self, attempt: AttemptId, child: ChildId) -> bool {
         let stage = LeaseStage::Waiting { child: Some(child) };
         self.has_lease(attempt) && self.by_task[&attempt.key].stage == stage

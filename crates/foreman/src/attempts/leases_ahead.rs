@@ -1,9 +1,10 @@
-//! Leases ahead: tasks that wait here for the results of other leases (F8).
+//! Leases ahead: tasks that are leased to the site before their predecessors have finished. They
+//! let the site continue a chain of tasks without the master (guarantee F8).
 //!
 //! A lease ahead starts when its predecessors have succeeded at this site and their results are
-//! durable. If a predecessor ends in any other way, the lease is returned. The site therefore
-//! always holds a lease for each unfinished predecessor. The master decides whether the result is
-//! accepted.
+//! durable in the spool. Their outputs become its *made inputs*. If a predecessor ends in any other
+//! way, the lease goes back to the parent. The site therefore always holds a lease for each
+//! unfinished predecessor. The master decides whether the result is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,7 @@ use crate::{Effect, Spool};
 /// The leases that wait for the results of other leases.
 #[derive(Debug, Default)]
 pub(crate) struct Successors {
-    /// Pairs of a predecessor and a task of the same master that waits for it.
+    /// `(predecessor, successor)` pairs. Both tasks belong to the same master.
     waiting: BTreeSet<(TaskKey, TaskId)>,
     /// The successors that have used each spooled result. A recall that arrives too late for the
     /// predecessor applies to these successors.
@@ -37,14 +38,14 @@ pub(crate) struct Successors {
 }
 
 impl Successors {
-    /// Returns the tasks that wait for a task.
+    /// Returns the tasks that wait for `key`.
     fn of(&self, key: TaskKey) -> impl Iterator<Item = TaskKey> {
         let range = (key, TaskId(0))..=(key, TaskId(u64::MAX));
         let waiting = self.waiting.range(range);
         waiting.map(move |&(_, task)| TaskKey { task, ..key })
     }
 
-    /// Whether a task waits for this one.
+    /// Returns whether any task waits for `key`.
     pub fn is_awaited(&self, key: TaskKey) -> bool {
         !self.waiting.is_empty() && self.of(key).next().is_some()
     }
@@ -91,7 +92,8 @@ impl Successors {
         self.orphaned.extend(orphaned);
     }
 
-    /// Asserts that leases wait only for leases.
+    /// Asserts that every awaited predecessor has a lease, unless its successor is marked as
+    /// orphaned.
     pub fn check(&self, by_task: &LeaseMap) {
         for &(predecessor, task) in &self.waiting {
             let key = TaskKey {
@@ -120,7 +122,8 @@ pub(crate) struct PredecessorResult<'a> {
     pub source: Option<ChildId>,
 }
 
-/// Makes a new lease wait for its predecessors, and gives it the results that are here.
+/// Registers a new lease as waiting for its predecessors, and applies any of their results that are
+/// already spooled.
 pub(crate) fn await_predecessors(
     now: Time,
     leases: &mut SiteLeases,
@@ -136,7 +139,8 @@ pub(crate) fn await_predecessors(
             && (leases.by_task.contains_key(predecessor)
                 || spooled(journal.spool(), *predecessor).is_some())
     };
-    // The inputs of this lease must not take disk space that a predecessor needs (X7).
+    // Give the lease back if a predecessor is unknown or disk space is short. Its inputs could take
+    // the space that a predecessor needs, causing a deadlock (guarantee X7).
     if leases.admission.is_limited() || !awaited.iter().all(is_known) {
         return leases.lose(cache, links, key, Loss::Returned);
     }
@@ -147,14 +151,14 @@ pub(crate) fn await_predecessors(
         if !leases.by_task.contains_key(&predecessor)
             && let Some(attempt) = spooled(journal.spool(), predecessor)
         {
-            let ran = journal.spool().results[&attempt].clone();
+            let run_result = journal.spool().results[&attempt].clone();
             let result = PredecessorResult {
                 attempt,
-                ran: &ran,
+                ran: &run_result,
                 source: None,
             };
             follow(now, leases, cache, links, key, result, out);
-            // The record of that result may not be durable yet.
+            // Hold assignments until the journal syncs, because the result may not be durable yet.
             journal.hold_assignments();
         }
     }
@@ -177,7 +181,8 @@ pub(crate) fn follow_result(
     }
 }
 
-/// Ends the wait of a lease for one predecessor, which has succeeded.
+/// Applies a successful predecessor's result to the lease `key`: removes the dependency and adds
+/// the outputs as inputs.
 fn follow(
     now: Time,
     leases: &mut SiteLeases,
@@ -189,7 +194,7 @@ fn follow(
 ) {
     let PredecessorResult {
         attempt: predecessor,
-        ran,
+        ran: run_result,
         source,
     } = result;
     let Some(lease) = leases.by_task.get_mut(&key) else {
@@ -199,21 +204,22 @@ fn follow(
     let LeasedTask::Assigned(task) = &mut lease.task else {
         return;
     };
-    // A child foreman can only use results that were produced at its own site.
-    let made = made_inputs(task, predecessor.key.task, ran);
-    let Some(made) = made.filter(|_| holder.is_none() || holder == source) else {
+    // Give a forwarded lease back if the result came from elsewhere, because a child foreman can
+    // only use results from its own site.
+    let new_inputs = made_inputs(task, predecessor.key.task, run_result);
+    let Some(new_inputs) = new_inputs.filter(|_| holder.is_none() || holder == source) else {
         return leases.lose(cache, links, key, Loss::Returned);
     };
-    let reader = source.filter(|_| !made.is_empty());
+    let child_with_outputs = source.filter(|_| !new_inputs.is_empty());
     cache.release_inputs(key, &task.template, &task.body);
     let producer = predecessor.key.task;
     task.body
         .dependencies
         .retain(|dependency| dependency.last != producer);
     let progress = task.body.progress.get_or_insert_default();
-    progress.made_inputs.extend(made);
+    progress.made_inputs.extend(new_inputs);
     if let Some(lease) = &mut progress.lease_ahead {
-        lease.follow(producer, Some((predecessor.attempt_no, ran)));
+        lease.follow(producer, Some((predecessor.attempt_no, run_result)));
     }
     leases
         .successors
@@ -230,7 +236,7 @@ fn follow(
         }
         return;
     }
-    if let Some(child) = reader {
+    if let Some(child) = child_with_outputs {
         leases.sched.prefer(key, child);
     }
     staging::stage(leases, cache, &links.parents, key, out);
@@ -245,7 +251,7 @@ pub(crate) fn return_orphaned(leases: &mut SiteLeases, cache: &mut Cache, links:
     }
 }
 
-/// Returns all leases that wait for others, because the disk is full.
+/// Gives back every lease that waits for a predecessor. Called when the disk is full.
 pub(crate) fn return_all_waiting(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -260,7 +266,8 @@ pub(crate) fn return_all_waiting(
     }
 }
 
-/// Passes waiting leases on to the foreman below that holds all their predecessors.
+/// Forwards each waiting lease to the child foreman that holds all its predecessors, if there is
+/// one.
 pub(crate) fn forward_waiting(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
@@ -283,7 +290,8 @@ pub(crate) fn forward_waiting(
     }
 }
 
-/// Returns the foreman below that holds all predecessors of a lease that waits here.
+/// Returns the child foreman that holds all predecessors of `key`, if the lease may be forwarded to
+/// it.
 fn holder_of_predecessors(leases: &SiteLeases, key: TaskKey) -> Option<ChildId> {
     let lease = leases.by_task.get(&key)?;
     let mut holders = lease.dependencies().iter().map(|dependency| {
@@ -325,7 +333,7 @@ fn start_forwarded(
     }
 }
 
-/// Returns the tasks for which a lease waits, each once.
+/// Returns the tasks that the lease `key` waits for.
 fn predecessors(by_task: &LeaseMap, key: TaskKey) -> BTreeSet<TaskKey> {
     let lease = by_task.get(&key).into_iter();
     let tasks = lease
@@ -334,27 +342,27 @@ fn predecessors(by_task: &LeaseMap, key: TaskKey) -> BTreeSet<TaskKey> {
     tasks.map(|task| TaskKey { task, ..key }).collect()
 }
 
-/// Returns the last attempt at a task whose success is in the spool.
+/// Returns the task's latest successful attempt in the spool.
 fn spooled(spool: &Spool, key: TaskKey) -> Option<AttemptId> {
     let attempt = |epoch, n| AttemptId {
         key,
         attempt_no: AttemptNo { epoch, n },
     };
-    let all = attempt(Epoch(0), 0)..=attempt(Epoch(u32::MAX), u32::MAX);
-    let mut results = spool.results.range(all);
-    let (attempt, _) = results.rfind(|(_, ran)| ran.result.is_ok())?;
+    let attempt_range = attempt(Epoch(0), 0)..=attempt(Epoch(u32::MAX), u32::MAX);
+    let mut results = spool.results.range(attempt_range);
+    let (attempt, _) = results.rfind(|(_, run_result)| run_result.result.is_ok())?;
     Some(*attempt)
 }
 
 /// Returns the inputs that a task takes from a predecessor's result. Returns `None` if an output is
 /// missing or the inputs would make the task too large.
-fn made_inputs(task: &AssignedTask, producer: TaskId, ran: &RunResult) -> Option<Vec<MadeInput>> {
-    let is_met = |dependency: &&Dependency| dependency.last == producer;
-    let met = task.body.dependencies.iter().filter(is_met);
-    let mut made = Vec::new();
-    for dependency in met {
-        made.extend(MadeInput::from_outputs(producer, &ran.outputs, dependency).ok()?);
+fn made_inputs(task: &AssignedTask, producer: TaskId, run_result: &RunResult) -> Option<Vec<MadeInput>> {
+    let is_satisfied = |dependency: &&Dependency| dependency.last == producer;
+    let satisfied = task.body.dependencies.iter().filter(is_satisfied);
+    let mut new_inputs = Vec::new();
+    for dependency in satisfied {
+        new_inputs.extend(MadeInput::from_outputs(producer, &run_result.outputs, dependency).ok()?);
     }
-    let weight: usize = made.iter().map(MadeInput::weight).sum();
-    (task.template.weight() + task.body.weight() + weight < BODY_BYTES_MAX / 2).then_some(made)
+    let weight: usize = new_inputs.iter().map(MadeInput::weight).sum();
+    (task.template.weight() + task.body.weight() + weight < BODY_BYTES_MAX / 2).then_some(new_inputs)
 }

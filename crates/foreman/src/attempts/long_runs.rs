@@ -1,5 +1,6 @@
-//! Preserves the progress of long attempts. Lets them save a checkpoint before they move, and
-//! adopts them again when a lost child reconnects.
+//! Preserves the progress of long-running attempts. An attempt that must move is *vacated*: it is
+//! stopped after it has had a chance to save a checkpoint. An attempt that was given up with a lost
+//! child is *adopted*, that is leased again, if the child reconnects and still runs it.
 
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Loss};
@@ -76,8 +77,8 @@ pub(crate) fn vacate(
     leases.lose(cache, links, key, loss);
 }
 
-/// Whether an attempt without a lease is worth keeping: it has run for a long time, and for longer
-/// than the attempt that has the lease here.
+/// Returns whether an attempt without a lease is worth adopting: it must have run for at least
+/// `KEPT_RUN_TIME_MIN`, and for longer than the task's currently leased attempt.
 pub(crate) fn has_come_further(
     now: Time,
     leases: &SiteLeases,
@@ -133,15 +134,15 @@ pub(crate) fn make_way(
     }
 }
 
-/// Whether the lease's template allows an earlier attempt to replace a later one. An adopted lease
-/// has no template, so its master applies the rule instead.
+/// Returns whether the lease's template allows an earlier attempt to replace a later one. Returns
+/// `true` for an adopted lease, which has no template; the master then applies the rule.
 fn may_prefer_earlier(lease: &Lease) -> bool {
     lease
         .assigned()
         .is_none_or(|task| muster_sched::may_prefer_earlier_attempt(&task.template))
 }
 
-/// Lists an attempt for its parent, which adopts or cancels it.
+/// Sends the parent an inventory that lists only `held`, so that it adopts or cancels the attempt.
 pub(crate) fn list_for_parent(
     parents: &ParentLinks,
     journal: &SpoolJournal,

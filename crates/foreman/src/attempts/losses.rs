@@ -13,9 +13,10 @@ use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 use crate::reserves::is_kept_at_site;
 
-/// Returns why a leased attempt was lost, where the foreman knows more than the child.
+/// Corrects the cause of loss that a child reported, using what only the foreman knows.
 pub(crate) fn cause_of_loss(leases: &SiteLeases, key: TaskKey, loss: Loss) -> Loss {
-    // Neither the task nor the child is to blame for inputs that a full disk has dropped here.
+    // If the foreman dropped the inputs because its disk was full, count the loss as an eviction,
+    // so that neither the task nor the child is blamed.
     let has_dropped_inputs = leases
         .by_task
         .get(&key)
@@ -44,10 +45,12 @@ pub(crate) fn retry_or_return(
         leases.counts.add_loss(loss);
         return;
     }
-    // With `--delay`, only the master can permit another start after one that was reported.
+    // A task submitted with `--delay` is not retried here once it may have started, because only
+    // the master may schedule another start.
     let is_paced = leases.by_task.get(&key).is_some_and(Lease::is_paced);
-    let is_tried_here = match loss {
-        // The lease is stranded if no other child accepts it.
+    let should_retry_here = match loss {
+        // This child refuses the task. Exclude it, and check later whether any child is left that
+        // could run the task.
         Loss::NotServed => {
             leases.sched.exclude(child, key);
             leases.may_have_stranded = true;
@@ -63,12 +66,13 @@ pub(crate) fn retry_or_return(
         | Loss::NotStaged
         | Loss::Returned => false,
     };
-    if is_tried_here && leases.may_place_again(policy, key) {
+    if should_retry_here && leases.may_place_again(policy, key) {
         leases.counts.add_loss(loss);
         leases.sched.remove(key);
         leases.enqueue(cache, key, Some(child));
     } else if loss == Loss::NotServed {
-        // The parent must not conclude that the whole site refuses the task.
+        // Report an eviction instead, or the parent would conclude that the whole site refuses the
+        // task.
         leases.lose(cache, links, key, Loss::Evicted);
     } else {
         leases.lose(cache, links, key, loss);
@@ -85,19 +89,20 @@ pub(crate) fn give_up_held(
     loss: Loss,
 ) {
     let link = links.children.link_of(child);
-    let of_child = leases
+    let child_results = leases
         .arrivals
         .iter()
         .filter(|(attempt, result)| attempt.key == key && result.child == child);
-    let (current, stale): (Vec<_>, Vec<_>) = of_child
+    let (current, stale): (Vec<_>, Vec<_>) = child_results
         .map(|(attempt, result)| (*attempt, result.link))
-        .partition(|(_, from)| Some(*from) == link);
+        .partition(|(_, result_link)| Some(*result_link) == link);
     for (attempt, _) in stale {
         if let Some(result) = leases.arrivals.remove(attempt) {
             arrivals::unpin_arrived(cache, &result);
         }
     }
-    // The child may have reported another attempt on its present link.
+    // Keep the task registered at the child if another attempt's result is arriving over its
+    // current link.
     if !current.is_empty() {
         links.children.hold_without_slot(child, key);
     }
@@ -139,7 +144,7 @@ pub(crate) fn give_up_result(
     }
 }
 
-/// Returns the leases that no child can run to their parents, because another site may be able to
+/// Gives leases that no child can run back to their parents, because another site may be able to
 /// run them.
 pub(crate) fn return_stranded(
     leases: &mut SiteLeases,

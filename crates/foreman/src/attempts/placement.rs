@@ -1,4 +1,5 @@
-//! Assigns ready leases to children, and tells parents which attempts have started.
+//! Assigns ready leases to children, and tells parents which attempts have started. A master needs
+//! start reports for *paced* tasks, which were submitted with a minimum interval between starts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +40,8 @@ pub(crate) fn place_tasks(
                 .assigned()
                 .map_or(Span::ZERO, |task| task.body.saved_time());
             lease.clock = RunClock::start(now, saved);
-            // This child does not report starts, so a master that paces starts would wait in vain.
+            // If the child cannot report starts, report the start now. Otherwise the master would
+            // keep waiting before it starts the next paced task.
             if lease.is_paced() && !leases.sched.is_capable(child, Capabilities::START_REPORTS) {
                 let attempt_no = lease.attempt_no;
                 links.report_started(AttemptId { key, attempt_no });
@@ -54,7 +56,7 @@ pub(crate) fn place_tasks(
     }
 }
 
-/// Sends leases of one master to a child.
+/// Sends the leases `keys`, which all belong to `master`, to a child.
 pub(crate) fn assign(
     leases: &SiteLeases,
     links: &mut SiteLinks,
@@ -65,9 +67,9 @@ pub(crate) fn assign(
     out: &mut Vec<Effect>,
 ) {
     record_lessee(&links.children, journal, child, out);
-    let known = links.masters.get(&master);
+    let master_state = links.masters.get(&master);
     let by_task = &leases.by_task;
-    let assigned = |key: &TaskKey| {
+    let to_assigned = |key: &TaskKey| {
         let lease = by_task.get(key)?;
         let task = lease.assigned()?;
         let mut body = task.body.clone();
@@ -100,21 +102,21 @@ pub(crate) fn assign(
         usage_elsewhere: leases.sched.usage_elsewhere(master, child),
         scarce: keys.iter().filter(is_scarce).map(|key| key.task).collect(),
         master,
-        epoch: known.map(|known| known.epoch).unwrap_or_default(),
-        tasks: keys.iter().filter_map(assigned).collect(),
+        epoch: master_state.map(|master_state| master_state.epoch).unwrap_or_default(),
+        tasks: keys.iter().filter_map(to_assigned).collect(),
     };
     let template_of = |task: &Assigned| {
         let task = task.task;
         let lease = by_task.get(&TaskKey { master, task })?;
         Some(Arc::clone(&lease.assigned()?.template))
     };
-    let after = journal.assign_after();
+    let gate_lsn = journal.assign_after();
     links
         .children
-        .assign(child, assignment, template_of, after, out);
+        .assign(child, assignment, template_of, gate_lsn, out);
 }
 
-/// Records that a child may hold leases, before its first task is sent.
+/// Journals the child as a lessee (a child that may hold leases) before its first task is sent.
 fn record_lessee(
     children: &ChildRegistry,
     journal: &mut SpoolJournal,
@@ -129,7 +131,7 @@ fn record_lessee(
     }
 }
 
-/// Leases an attempt that a child lists in its inventory to that child.
+/// Creates a lease for an attempt that `child` is already running, according to its inventory.
 pub(crate) fn adopt_run(
     now: Time,
     leases: &mut SiteLeases,
@@ -139,13 +141,13 @@ pub(crate) fn adopt_run(
     held: &HeldAttempt,
     out: &mut Vec<Effect>,
 ) {
-    // After a long disconnection, the child may no longer be recorded as a lessee.
+    // Record the child again, because a long disconnection may have removed it from the lessees.
     record_lessee(&links.children, journal, child, out);
     links.children.mark_held(child, held.attempt.key);
     leases.adopt(child, held, RunClock::start(now, held.run_time));
 }
 
-/// Passes on to the scheduler which attempts have started.
+/// Handles a child's report that attempts have started.
 pub(crate) fn mark_started(
     now: Time,
     leases: &mut SiteLeases,
@@ -179,7 +181,8 @@ pub(crate) fn note_start(
     if progress.is_some_and(|progress| progress.reports_start)
         || task.is_some_and(|task| task.template.policy.fast_abort_percent.is_some())
     {
-        // The parent measures its link, or runs a straggler at another site if this site is full.
+        // The parent needs the start time to measure the link's speed, or to detect a straggler and
+        // run it at another site.
         links.report_started(attempt);
     } else {
         report_paced_start(&leases.by_task, links, attempt.key);

@@ -1,5 +1,6 @@
-//! Recalls unstarted tasks from workers when other workers have free slots. Also returns unstarted
-//! tasks that a parent recalls.
+//! Recalls: requests to give back tasks that have not started, so that they can run elsewhere. The
+//! foreman recalls tasks from workers when other workers have free slots, and answers its parents'
+//! recalls.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,7 +25,7 @@ type Recalls = BTreeMap<(ChildId, MasterId), Vec<(TaskId, AttemptNo)>>;
 #[derive(Debug, Default)]
 pub(crate) struct PendingRecalls {
     timer: RecallTimer,
-    /// The attempts that parents have recalled in this turn.
+    /// The attempts that parents have recalled since the last call to `return_recalled`.
     recalled: Vec<AttemptId>,
 }
 
@@ -44,13 +45,13 @@ impl PendingRecalls {
         send_recalls(children, journal, frames, out);
     }
 
-    /// Notes the attempts that a parent wants back if they wait for a slot or for inputs.
+    /// Queues the attempts that a parent recalls, for `return_recalled` to process.
     pub fn note_recall(&mut self, parents: &ParentLinks, link: LinkId, recall: &Recall) {
         if parents.brings(link, recall.master) {
             let attempts = recall
                 .attempts
                 .iter()
-                .map(|(task, no)| AttemptId::new(recall.master, *task, *no));
+                .map(|(task, attempt_no)| AttemptId::new(recall.master, *task, *attempt_no));
             self.recalled.extend(attempts);
         }
     }
@@ -72,8 +73,8 @@ impl PendingRecalls {
         journal: &SpoolJournal,
         out: &mut Vec<Effect>,
     ) {
-        let mut passed_on: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let mut at_workers: BTreeSet<Placement> = BTreeSet::new();
+        let mut forwarded: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut worker_placements: BTreeSet<Placement> = BTreeSet::new();
         let mut recalled = VecDeque::from(std::mem::take(&mut self.recalled));
         while let Some(attempt) = recalled.pop_front() {
             let AttemptId { key, attempt_no } = attempt;
@@ -86,7 +87,8 @@ impl PendingRecalls {
                 continue;
             };
             let is_waiting = !lease.dependencies().is_empty();
-            // A worker gets a task as soon as its inputs have begun to arrive at the site.
+            // A task at a worker may still be waiting for inputs, because it is assigned as soon as
+            // they begin to arrive at the site. Forward the recall in that case too.
             let is_fetching = || {
                 lease
                     .assigned()
@@ -94,7 +96,7 @@ impl PendingRecalls {
             };
             match lease.holder() {
                 Some(child) if is_waiting || is_fetching() || leases.sched.is_foreman(child) => {
-                    let attempts = passed_on.entry((child, key.master)).or_default();
+                    let attempts = forwarded.entry((child, key.master)).or_default();
                     attempts.push((key.task, attempt_no));
                 }
                 None if is_waiting
@@ -105,16 +107,16 @@ impl PendingRecalls {
                 {
                     leases.lose(cache, links, key, Loss::Evicted);
                 }
-                Some(child) if !at_workers.contains(&Placement { key, child }) => {
-                    at_workers.extend(leases.sched.unstarted_like(key));
+                Some(child) if !worker_placements.contains(&Placement { key, child }) => {
+                    worker_placements.extend(leases.sched.unstarted_like(key));
                 }
                 Some(_) | None => {}
             }
         }
-        let at_workers = Vec::from_iter(at_workers);
-        self.timer.note_wanted(&at_workers);
-        add_recalls(leases, at_workers, &mut passed_on);
-        send_recalls(&links.children, journal, passed_on, out);
+        let worker_placements = Vec::from_iter(worker_placements);
+        self.timer.note_wanted(&worker_placements);
+        add_recalls(leases, worker_placements, &mut forwarded);
+        send_recalls(&links.children, journal, forwarded, out);
     }
 
     /// Requeues a task if a child returned it in response to a recall. Returns whether the task was
@@ -128,7 +130,8 @@ impl PendingRecalls {
         key: TaskKey,
         loss: Loss,
     ) -> bool {
-        // Only the master spaces the starts of a paced task, so such a task returns to it.
+        // Do not requeue a task that has a start interval, because only the master may schedule its
+        // start.
         let may_place = leases.may_place_again(policy, key) && !leases.by_task[&key].is_paced();
 
         let is_returned = may_place && self.timer.is_returned(child, key, loss, &leases.sched);
@@ -146,8 +149,8 @@ impl PendingRecalls {
     }
 }
 
-fn add_recalls(leases: &SiteLeases, held: Vec<Placement>, recalls: &mut Recalls) {
-    for Placement { key, child } in held {
+fn add_recalls(leases: &SiteLeases, placements: Vec<Placement>, recalls: &mut Recalls) {
+    for Placement { key, child } in placements {
         if let Some(lease) = leases.by_task.get(&key) {
             let attempts = recalls.entry((child, key.master)).or_default();
             attempts.push((key.task, lease.attempt_no));
@@ -166,8 +169,8 @@ fn send_recalls(
             continue;
         };
         for attempts in cut(attempts, |_| 0) {
-            let after = journal.assign_after();
-            out.push(send_after(after, link, Recall { master, attempts }));
+            let gate_lsn = journal.assign_after();
+            out.push(send_after(gate_lsn, link, Recall { master, attempts }));
         }
     }
 }

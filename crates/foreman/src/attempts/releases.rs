@@ -1,4 +1,5 @@
-//! Drops leases and results that their parent has acknowledged, cancelled, stopped or revised.
+//! Handles a parent's `Ack`, `Cancel`, `Stop` and `Revise` frames, by ending leases and dropping
+//! results from the spool, the foreman's durable store of results.
 
 use std::collections::BTreeSet;
 
@@ -71,7 +72,7 @@ pub(crate) fn cancel_attempts(
             .spool()
             .results
             .get(&attempt)
-            .is_some_and(|ran| !ran.has_overlapped())
+            .is_some_and(|run_result| !run_result.has_overlapped())
         {
             spooled.push(attempt);
         }
@@ -112,7 +113,8 @@ pub(crate) fn stop_attempts(
     }
 }
 
-/// Handles a parent's notice that attempts have outdated options.
+/// Handles a parent's notice that the options of some attempts have changed. Unstarted attempts go
+/// back to the parent, and running ones continue.
 pub(crate) fn revise_attempts(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -128,7 +130,7 @@ pub(crate) fn revise_attempts(
     }
 }
 
-/// Sends leases back to their masters if the site may no longer start their tasks. Running attempts continue.
+/// Gives back the unstarted leases for which `is_barred` returns `true`. Running attempts continue.
 pub(crate) fn return_unstarted(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -141,7 +143,7 @@ pub(crate) fn return_unstarted(
             .is_some_and(|task| is_barred(key.master, &task.template))
     });
     for key in BTreeSet::from_iter(barred.map(|(key, _)| *key)) {
-        // A limit of zero extends no time limit.
+        // A revision can only extend a time limit, so zero leaves running attempts unchanged.
         return_unless_started(leases, cache, links, key, Some(Span::ZERO));
     }
 }
@@ -191,8 +193,8 @@ fn release_results(
     attempts.dedup();
     for attempt in &attempts {
         leases.successors.take_followers(attempt.key);
-        if let Some(ran) = journal.spool().results.get(attempt) {
-            ran.files().for_each(|file| cache.unpin(file.digest));
+        if let Some(run_result) = journal.spool().results.get(attempt) {
+            run_result.files().for_each(|file| cache.unpin(file.digest));
         }
     }
     journal.record(SpoolEvent::Released(attempts), out);

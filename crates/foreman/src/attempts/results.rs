@@ -1,5 +1,6 @@
-//! Reports from children: fetches the files of results, spools the results, acknowledges them, and
-//! passes them on.
+//! Handles children's reports of finished attempts. For each result, the foreman fetches its files,
+//! writes it to the spool (its durable store of results), acknowledges it to the child, and reports
+//! it to the parent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use crate::views::task_log;
 use crate::{Effect, Foreman, Spool, SpoolEvent};
 
 impl Foreman {
-    /// Handles the ends of attempts that a child reports.
+    /// Handles a child's reports of finished or lost attempts.
     pub(crate) fn accept_reports(
         &mut self,
         now: Time,
@@ -41,37 +42,37 @@ impl Foreman {
             self.end_unknown_leases(child, &frame);
             return refuse_reports(&mut self.links.outbox, link, &frame);
         }
-        // A frame that fills a batch by itself gains nothing from waiting for more results.
+        // If the frame fills a batch by itself, its results are spooled without the batching delay.
         let is_batch = frame.reports.len() >= SPOOL_BATCH;
         let mut results = Vec::new();
-        let lower_site = self.links.site_below(child);
+        let child_site = self.links.site_below(child);
         for mut report in frame.reports {
-            if let (AttemptEnd::Ran(ran), Some(site)) = (&mut report.end, &lower_site) {
-                Arc::make_mut(ran)
+            if let (AttemptEnd::Ran(run_result), Some(site)) = (&mut report.end, &child_site) {
+                Arc::make_mut(run_result)
                     .site
                     .get_or_insert_with(|| site.as_str().into());
             }
             let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
-            if let AttemptEnd::Ran(ran) = &report.end
-                && self.is_outdated_interruption(attempt, child, ran)
+            if let AttemptEnd::Ran(run_result) = &report.end
+                && self.is_outdated_interruption(attempt, child, run_result)
             {
                 self.acknowledge_at_once(link, attempt, out);
                 continue;
             }
-            if let AttemptEnd::Ran(ran) = &mut report.end
-                && self.is_moved(now, child, LeasedRun { attempt, ran })
+            if let AttemptEnd::Ran(run_result) = &mut report.end
+                && self.is_moved(now, child, LeasedRun { attempt, ran: run_result })
             {
-                // Cancel immediately, because this turn may assign the attempt again to this child
-                // or to the child that had its other run.
+                // Flush the cancellation now, because the next tick may assign the same attempt
+                // again, to this child or to the child that ran its speculative copy.
                 self.links.outbox.cancel(link, attempt);
                 self.links.outbox.flush_cancels(self.journal.gates(), out);
                 continue;
             }
-            if let AttemptEnd::Ran(ran) = &report.end
-                && ran.result.is_err()
+            if let AttemptEnd::Ran(run_result) = &report.end
+                && run_result.result.is_err()
                 && self.leases.is_leased(attempt, child)
             {
-                self.count_failure(attempt.key, ran, out);
+                self.count_failure(attempt.key, run_result, out);
             }
             match report.end {
                 AttemptEnd::TooLarge(bytes) if self.leases.is_leased(attempt, child) => {
@@ -86,27 +87,27 @@ impl Foreman {
                 }
                 AttemptEnd::TooLarge(_) => self.accept_loss(now, child, attempt, Loss::DiskFull),
                 AttemptEnd::Lost(loss) => self.accept_loss(now, child, attempt, loss),
-                AttemptEnd::Ran(ran)
+                AttemptEnd::Ran(run_result)
                     if is_batch
                         && is_complete(
                             &self.leases,
                             self.journal.spool(),
                             attempt,
                             child,
-                            &ran,
+                            &run_result,
                         ) =>
                 {
-                    let result = SpooledResult { attempt, ran };
+                    let result = SpooledResult { attempt, ran: run_result };
                     self.accept_complete(now, link, child, &result, out);
                     results.push(result);
                 }
-                AttemptEnd::Ran(ran) => self.accept_run(now, link, attempt, ran, out),
+                AttemptEnd::Ran(run_result) => self.accept_run(now, link, attempt, run_result, out),
             }
         }
         self.spool_results(results, out);
     }
 
-    /// Acknowledges a report ahead of the assignments of this turn, which may repeat its attempt.
+    /// Sends an acknowledgement before any new assignments, which may include the same attempt.
     fn acknowledge_at_once(&mut self, link: LinkId, attempt: AttemptId, out: &mut Vec<Effect>) {
         self.journal.hold_assignments();
         let (master, attempts) = (
@@ -120,7 +121,8 @@ impl Foreman {
         ));
     }
 
-    /// Ends the leases of an unknown master, which the inventory before these reports has listed as running.
+    /// Ends the reported leases of a master that this foreman does not know. The leases exist
+    /// because the child's inventory listed the attempts as running.
     fn end_unknown_leases(&mut self, child: ChildId, frame: &Reports) {
         for report in &frame.reports {
             let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
@@ -135,8 +137,9 @@ impl Foreman {
         }
     }
 
-    /// Ends the other run of an attempt that has a result. Returns whether the result is dropped,
-    /// because its task moves to another host.
+    /// Cancels any duplicate (speculative) run of the attempt, and requeues the task if the host is
+    /// suspected of causing a failure. Returns `true` if it was requeued, in which case the result
+    /// must be dropped.
     fn is_moved(&mut self, now: Time, child: ChildId, run: LeasedRun<'_>) -> bool {
         let Self {
             leases,
@@ -165,24 +168,24 @@ impl Foreman {
             links,
             ..
         } = self;
-        let (attempt, ran) = (result.attempt, &*result.ran);
+        let (attempt, run_result) = (result.attempt, &*result.ran);
         note_run(
             now,
             &mut leases.sched,
             &mut self.offers,
             child,
             attempt.key,
-            ran,
+            run_result,
         );
-        free_slot(leases, cache, attempt.key, ran);
+        free_slot(leases, cache, attempt.key, run_result);
         links.children.mark_held(child, attempt.key);
         links.outbox.acknowledge(link, attempt);
-        let followed = PredecessorResult {
+        let predecessor = PredecessorResult {
             attempt,
-            ran,
+            ran: run_result,
             source: Some(child),
         };
-        leases_ahead::follow_result(now, leases, cache, links, followed, out);
+        leases_ahead::follow_result(now, leases, cache, links, predecessor, out);
     }
 
     /// Handles a loss that a child reports.
@@ -212,13 +215,13 @@ impl Foreman {
         }
     }
 
-    /// Handles the result of an attempt: fetches its files.
+    /// Registers an attempt's result and starts fetching its files.
     fn accept_run(
         &mut self,
         now: Time,
         link: LinkId,
         attempt: AttemptId,
-        ran: Arc<RunResult>,
+        run_result: Arc<RunResult>,
         out: &mut Vec<Effect>,
     ) {
         let Self {
@@ -231,7 +234,7 @@ impl Foreman {
             return;
         };
         if self.journal.spool().results.contains_key(&attempt) {
-            // The child has missed the acknowledgement.
+            // The result is already spooled, so the child missed the acknowledgement. Resend it.
             return links.outbox.acknowledge(link, attempt);
         }
         let arriving = leases.arrivals.get(attempt);
@@ -239,7 +242,7 @@ impl Foreman {
             // When an attempt runs twice, only the first result is accepted.
             return links.outbox.cancel(link, attempt);
         }
-        // The report of another attempt says nothing about the one that is leased.
+        // Confirm that the child holds the task, unless the lease is for a different attempt.
         if !leases.by_task.contains_key(&attempt.key) || leases.has_lease(attempt) {
             links.children.mark_held(child, attempt.key);
         }
@@ -250,31 +253,31 @@ impl Foreman {
                 &mut self.offers,
                 child,
                 attempt.key,
-                &ran,
+                &run_result,
             );
-            free_slot(leases, cache, attempt.key, &ran);
+            free_slot(leases, cache, attempt.key, &run_result);
             if let Some(lease) = leases.by_task.get_mut(&attempt.key) {
                 lease.stage = LeaseStage::Arriving;
             }
         }
         let files: BTreeMap<Digest, u64> =
-            ran.files().map(|file| (file.digest, file.bytes)).collect();
+            run_result.files().map(|file| (file.digest, file.bytes)).collect();
         let result = ArrivingResult {
             child,
             link,
-            ran,
+            ran: run_result,
             missing: files.keys().copied().collect(),
         };
         let task = leases.by_task.get(&attempt.key).and_then(Lease::assigned);
         let urgency = Urgency::of(task.map_or(0, |task| task.template.policy.priority));
-        if let Some(before) = leases.arrivals.insert(attempt, result, files, urgency, out) {
-            arrivals::unpin_arrived(cache, &before);
+        if let Some(replaced) = leases.arrivals.insert(attempt, result, files, urgency, out) {
+            arrivals::unpin_arrived(cache, &replaced);
         }
         links.children.hold_without_slot(child, attempt.key);
     }
 
-    /// Makes complete results durable, acknowledges them to children and reports them to parents: at once if there is no
-    /// other work, otherwise after a delay in which more may come.
+    /// Spools the results whose files have arrived, acknowledges them to children and reports them
+    /// to parents. A busy site first waits briefly, to collect a larger batch.
     pub(crate) fn spool_complete(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Self {
             leases,
@@ -295,53 +298,56 @@ impl Foreman {
             return;
         }
         leases.arrivals.end_delay();
-        // Results beyond the limit of the spool stay at their workers, unacknowledged, until a parent takes some.
-        let room = RESULTS_HELD_MAX.saturating_sub(journal.spool().results.len());
+        // Take only as many results as fit in the spool. The rest stay unacknowledged until a
+        // parent frees some capacity.
+        let free_capacity = RESULTS_HELD_MAX.saturating_sub(journal.spool().results.len());
         let mut results = Vec::new();
-        for attempt in leases.arrivals.take_batch(room) {
+        for attempt in leases.arrivals.take_batch(free_capacity) {
             let Some(result) = leases.arrivals.remove_complete(attempt) else {
                 continue;
             };
             leases
                 .arrivals
                 .end_arrival(&mut links.children, result.child, attempt.key);
-            // A reconnected worker may report an attempt that is also running on another child.
+            // Cancel the attempt if another child is still running it. This happens when the result
+            // comes from a worker that has reconnected.
             let lease = leases.by_task.get(&attempt.key);
             if let Some(LeaseStage::Leased { child }) = lease.map(|lease| &lease.stage)
                 && leases.has_lease(attempt)
             {
                 leases.cancel_at(links, *child, attempt.key);
             }
-            let ran = result.ran;
-            let files: BTreeSet<FileRef> = ran.files().collect();
-            // The spool pins a file once per mention; its arrival has pinned it once.
-            ran.files().for_each(|file| cache.insert_pinned(file));
+            let run_result = result.ran;
+            let files: BTreeSet<FileRef> = run_result.files().collect();
+            // Swap the download's pins (one per distinct file) for the spool's (one per reference).
+            run_result.files().for_each(|file| cache.insert_pinned(file));
             files.iter().for_each(|file| cache.unpin(file.digest));
             links.outbox.acknowledge(result.link, attempt);
-            let followed = PredecessorResult {
+            let predecessor = PredecessorResult {
                 attempt,
-                ran: &ran,
+                ran: &run_result,
                 source: Some(result.child),
             };
-            leases_ahead::follow_result(now, leases, cache, links, followed, out);
-            results.push(SpooledResult { attempt, ran });
+            leases_ahead::follow_result(now, leases, cache, links, predecessor, out);
+            results.push(SpooledResult { attempt, ran: run_result });
         }
         self.spool_results(results, out);
     }
 
-    /// Spools results, except for the interruptions from which the site continues by itself.
+    /// Spools results, except for interrupted runs that the site resumes without the master.
     fn spool_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
         let count = results.len();
         let results = self.settle_reserved(results, out);
-        let has_continued = results.len() < count;
+        let has_resumed_any = results.len() < count;
         self.remove_finished_entries(&results, out);
         self.record_results(results, out);
         if self.leases.successors.take_has_followed() {
-            // A successor starts only when the results of its predecessors are durable.
+            // Hold assignments until the journal syncs, because a successor may start only when its
+            // predecessors' results are durable.
             self.journal.hold_assignments();
             self.leases.needs_turn = true;
         }
-        if has_continued {
+        if has_resumed_any {
             // The worker must get the acknowledgement before it gets the same attempt again.
             self.journal.hold_assignments();
             self.links
@@ -353,39 +359,39 @@ impl Foreman {
     /// Records results in the spool, and reports them to parents.
     pub(crate) fn record_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
         for results in cut(results, SpooledResult::weight) {
-            for SpooledResult { attempt, ran } in &results {
-                let lease = self.end_finished_lease(*attempt, ran, out);
-                if ran.interruption.is_some()
+            for SpooledResult { attempt, ran: run_result } in &results {
+                let lease = self.end_finished_lease(*attempt, run_result, out);
+                if run_result.interruption.is_some()
                     && let Some(lease) = lease
                 {
                     self.leases
                         .unconfirmed
                         .push((attempt.key, lease, EarlyEnd::Interrupted));
                 }
-                let end = AttemptEnd::Ran(Arc::clone(ran));
+                let end = AttemptEnd::Ran(Arc::clone(run_result));
                 self.links.report(attempt.key, attempt.attempt_no, end);
             }
             self.journal.record(SpoolEvent::Spooled(results), out);
         }
     }
 
-    /// Logs a run, and ends and returns its lease if it has one.
+    /// Ends and returns the attempt's lease, if it has one, and writes the run to the task log.
     pub(crate) fn end_finished_lease(
         &mut self,
         attempt: AttemptId,
-        ran: &RunResult,
+        run_result: &RunResult,
         out: &mut Vec<Effect>,
     ) -> Option<Lease> {
         if !self.leases.has_lease(attempt) {
             return None;
         }
-        // The ledger has already logged the attempts of this site's own workers.
-        if self.config.has_task_log && (self.ledger.is_none() || ran.site.is_some()) {
+        // Skip attempts on this site's own workers if the usage ledger has already logged them.
+        if self.config.has_task_log && (self.ledger.is_none() || run_result.site.is_some()) {
             task_log::log_task(
                 &self.leases.by_task,
                 self.journal.spool(),
                 attempt,
-                ran,
+                run_result,
                 out,
             );
         }
@@ -394,32 +400,32 @@ impl Foreman {
     }
 }
 
-/// Notes the result of a leased attempt, which may end the quarantine of its child or begin one.
+/// Passes a result to the scheduler, which may quarantine the child or end its quarantine.
 fn note_run(
     now: Time,
     sched: &mut Scheduler,
     offers: &mut ChildOffers,
     child: ChildId,
     key: TaskKey,
-    ran: &RunResult,
+    run_result: &RunResult,
 ) {
-    if sched.note_run(now, key, ran) {
+    if sched.note_run(now, key, run_result) {
         offers.update_quarantine(sched, child);
     }
 }
 
 /// Ends the lease of an attempt in the scheduler. An interrupted task may be assigned to this site
 /// again.
-fn free_slot(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey, ran: &RunResult) {
+fn free_slot(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey, run_result: &RunResult) {
     let task = leases.by_task.get(&key).and_then(Lease::assigned);
     if let Some(task) = task {
-        cache.drop_superseded(&task.body, ran);
+        cache.drop_superseded(&task.body, run_result);
     }
-    if ran.interruption.is_some() {
-        leases.sched.interrupt(key, ran.measured.wall);
+    if run_result.interruption.is_some() {
+        leases.sched.interrupt(key, run_result.measured.wall);
     } else {
         let saved = task.map_or(Span::ZERO, |task| task.body.saved_time());
-        leases.sched.complete(key, saved + ran.measured.wall);
+        leases.sched.complete(key, saved + run_result.measured.wall);
     }
 }
 
@@ -440,14 +446,15 @@ fn refuse_reports(outbox: &mut Outbox, link: LinkId, frame: &Reports) {
     }
 }
 
-/// Whether a result belongs to a lease and has no files, so that it can be spooled at once.
+/// Returns whether a result can be spooled immediately: it belongs to a lease, has no files, and
+/// fits in the spool.
 fn is_complete(
     leases: &SiteLeases,
     spool: &Spool,
     attempt: AttemptId,
     child: ChildId,
-    ran: &RunResult,
+    run_result: &RunResult,
 ) -> bool {
-    let has_room = spool.results.len() + SPOOL_BATCH < RESULTS_HELD_MAX;
-    has_room && leases.is_leased(attempt, child) && ran.files().next().is_none()
+    let has_capacity = spool.results.len() + SPOOL_BATCH < RESULTS_HELD_MAX;
+    has_capacity && leases.is_leased(attempt, child) && run_result.files().next().is_none()
 }

@@ -1,5 +1,5 @@
-//! Attempts that take much longer than others: they are aborted, or run speculatively at another
-//! child.
+//! Handles stragglers, attempts that take much longer than similar ones. A straggler is either
+//! aborted or given a speculative run: a second copy on another child, where the first result wins.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Speculate;
@@ -28,11 +28,11 @@ pub(crate) fn handle_stragglers(
     for straggler in stragglers.aborted {
         long_runs::vacate(leases, cache, links, straggler.key, Loss::FastAbort);
     }
-    for second in stragglers.speculative_runs {
-        if leases.may_place_again(policy, second.key) {
-            assign_speculative_run(leases, links, journal, second, out);
+    for speculative_run in stragglers.speculative_runs {
+        if leases.may_place_again(policy, speculative_run.key) {
+            assign_speculative_run(leases, links, journal, speculative_run, out);
         } else {
-            leases.sched.end_speculative_run(second.key);
+            leases.sched.end_speculative_run(speculative_run.key);
         }
     }
     for key in stragglers.requests {
@@ -52,8 +52,8 @@ pub(crate) fn handle_stragglers(
     }
 }
 
-/// Forwards a request for speculative runs up to the master, or the master's permit down to the
-/// foreman that has the workers and starts the runs.
+/// Relays a `Speculate` frame. From a child it asks for permission to start speculative runs, and
+/// is forwarded towards the master. From a parent it grants that permission.
 pub(crate) fn pass_speculation(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
@@ -69,32 +69,33 @@ pub(crate) fn pass_speculation(
             .sched
             .child_of(attempt.key)
             .filter(|child| leases.is_leased(attempt, *child));
-        let below = holder.and_then(|child| links.children.link_of(child));
-        let above = links.parents.link_to(frame.master);
-        if Some(link) == above && leases.has_lease(attempt) {
-            use_permit(leases, links, journal, policy, attempt, below, out);
-        } else if let Some(above) = above.filter(|_| Some(link) == below) {
-            links.outbox.speculate(above, attempt);
+        let child_link = holder.and_then(|child| links.children.link_of(child));
+        let parent_link = links.parents.link_to(frame.master);
+        if Some(link) == parent_link && leases.has_lease(attempt) {
+            use_permit(leases, links, journal, policy, attempt, child_link, out);
+        } else if let Some(parent_link) = parent_link.filter(|_| Some(link) == child_link) {
+            links.outbox.speculate(parent_link, attempt);
         }
     }
 }
 
-/// Starts a permitted speculative run, or passes the permit on over the link `below`.
+/// Starts a speculative run that the master has permitted. If `child_link` leads to a foreman,
+/// forwards the permit instead.
 fn use_permit(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
     journal: &mut SpoolJournal,
     policy: &SitePolicy,
     attempt: AttemptId,
-    below: Option<LinkId>,
+    child_link: Option<LinkId>,
     out: &mut Vec<Effect>,
 ) {
-    if let Some(below) = below.filter(|link| links.children.foreman_links().contains(link)) {
-        links.outbox.speculate(below, attempt);
+    if let Some(child_link) = child_link.filter(|link| links.children.foreman_links().contains(link)) {
+        links.outbox.speculate(child_link, attempt);
     } else if leases.may_place_again(policy, attempt.key)
-        && let Some(second) = leases.sched.speculate(attempt.key)
+        && let Some(speculative_run) = leases.sched.speculate(attempt.key)
     {
-        assign_speculative_run(leases, links, journal, second, out);
+        assign_speculative_run(leases, links, journal, speculative_run, out);
     } else if leases.sched.speculative_child_of(attempt.key).is_none() {
         placement::report_paced_start(&leases.by_task, links, attempt.key);
     }
@@ -104,7 +105,7 @@ fn assign_speculative_run(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
     journal: &mut SpoolJournal,
-    second: Placement,
+    speculative_run: Placement,
     out: &mut Vec<Effect>,
 ) {
     leases.counts.add_lease();
@@ -112,15 +113,15 @@ fn assign_speculative_run(
         leases,
         links,
         journal,
-        second.child,
-        second.key.master,
-        &[second.key],
+        speculative_run.child,
+        speculative_run.key.master,
+        &[speculative_run.key],
         out,
     );
 }
 
-/// Ends the other run of an attempt for which `child` has reported a result. Afterwards, `child`
-/// holds the lease.
+/// Cancels the losing copy of an attempt that runs twice, now that `child` has reported a result.
+/// Afterwards, `child` holds the lease.
 pub(crate) fn end_other_run(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
@@ -128,14 +129,14 @@ pub(crate) fn end_other_run(
     child: ChildId,
 ) {
     let key = attempt.key;
-    let Some(second) = leases.sched.speculative_child_of(key) else {
+    let Some(speculative_child) = leases.sched.speculative_child_of(key) else {
         return;
     };
     if leases.is_leased(attempt, child) {
         leases.end_speculative_run(links, key);
-    } else if second == child && leases.has_lease(attempt) {
-        if let Some(first) = leases.sched.child_of(key) {
-            leases.cancel_at(links, first, key);
+    } else if speculative_child == child && leases.has_lease(attempt) {
+        if let Some(original_child) = leases.sched.child_of(key) {
+            leases.cancel_at(links, original_child, key);
         }
         leases.promote_speculative_run(key);
     }

@@ -1,4 +1,5 @@
-//! The events of a foreman's journal.
+//! The events in a foreman's journal. Replaying them rebuilds the spool, the foreman's durable
+//! state.
 //!
 //! A record is `kind u8 | schema u8 | payload in postcard`, as in a master's journal.
 
@@ -14,14 +15,15 @@ use serde::{Deserialize, Serialize};
 
 use super::reserves::ReserveEvent;
 
-/// A fact that a restarted foreman could not learn again.
+/// A change to the spool. Only what a restarted foreman could not relearn from its peers is
+/// recorded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SpoolEvent {
     /// The tasks of this master arrive through this parent.
     Met(MasterId, Peer),
-    /// Results that are acknowledged to children once this is durable.
+    /// Adds results. They are acknowledged to the children once this record is durable.
     Spooled(Vec<SpooledResult>),
-    /// Results that the parent has made durable, or does not want.
+    /// Removes results that the parent has stored durably or no longer wants.
     Released(Vec<AttemptId>),
     /// A child may hold leases from now on.
     Leased(Peer),
@@ -33,11 +35,12 @@ pub enum SpoolEvent {
     Freed(MasterId, Vec<Digest>),
     /// A process of this master has connected, with its epoch and process number.
     Process(MasterId, Epoch, u64),
-    /// The project of a master.
+    /// Records which project a master belongs to.
     Project(ProjectInfo),
-    /// A change of a master's reserve.
+    /// A change to a master's reserve: the tasks that the site may start while that master is
+    /// unreachable.
     Reserve(MasterId, ReserveEvent),
-    /// New or changed rows of the ledger.
+    /// New or changed rows in the usage ledger.
     Used(Vec<muster_proto::usage::UsageRow>),
 }
 

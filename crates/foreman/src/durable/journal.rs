@@ -1,4 +1,5 @@
-//! The spool with its position in the journal: the only way to change the durable state.
+//! Pairs the spool, the foreman's durable state, with its journal position. Every change to the
+//! spool goes through this wrapper, so that it is also journaled.
 
 use muster_proto::Lsn;
 use muster_proto::machine::Output;
@@ -10,8 +11,8 @@ use crate::{Effect, Spool, SpoolEvent};
 #[derive(Debug)]
 pub(crate) struct SpoolJournal {
     spool: Spool,
-    /// Assignments wait for the records that say which parent brought the tasks, and which child
-    /// may hold them.
+    /// Tracks the last record, and the record that assignments wait for. A task is not sent until
+    /// the records of its parent and of the receiving child are durable.
     position: JournalPosition,
 }
 
@@ -49,7 +50,7 @@ impl SpoolJournal {
         self.position.assign_after()
     }
 
-    /// Returns the gates for the messages of this turn.
+    /// Returns the records that must be durable before queued messages may be sent.
     pub fn gates(&self) -> Gates {
         self.position.gates()
     }

@@ -7,17 +7,17 @@ use muster_proto::tagged::take;
 
 use crate::durable::event::{SpoolEvent, SpooledResult};
 
-/// Decodes a record of an earlier release. An unknown kind or schema is reported as coming from a
-/// later release.
+/// Decodes a record written by an earlier release. An unknown kind or schema is assumed to come
+/// from a newer release.
 pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<SpoolEvent, InvalidRecord> {
     let (2, 1..=RESULT_SCHEMA) = (kind, schema) else {
         return Err(InvalidRecord::Newer { kind, schema });
     };
     let (mut results, rest): (Vec<(AttemptId, RunResult)>, _) = take(payload)?;
-    read_measurements(schema.into(), rest, results.iter_mut().map(|(_, ran)| ran))?;
-    let results = results.into_iter().map(|(attempt, ran)| SpooledResult {
+    read_measurements(schema.into(), rest, results.iter_mut().map(|(_, run_result)| run_result))?;
+    let results = results.into_iter().map(|(attempt, run_result)| SpooledResult {
         attempt,
-        ran: ran.into(),
+        ran: run_result.into(),
     });
     Ok(SpoolEvent::Spooled(results.collect()))
 }

@@ -1,5 +1,6 @@
-//! The durable part of the reserves: their tasks, and the runs that were lost or interrupted while
-//! the master was disconnected.
+//! The durable state of reserves. A reserve is a set of waiting tasks that the site may start while
+//! their master is unreachable. This file stores those tasks, and the runs that were lost or
+//! interrupted while the master was disconnected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,11 +14,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::SpoolEvent;
 
-/// A change of one master's reserve. A part of the journal's format: new variants go to the end.
+/// A change to one master's reserve. This is part of the journal format, so add new variants at the
+/// end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReserveEvent {
-    /// The master allows a reserve, and was connected at this time in milliseconds since 1970.
+    /// The master allows a reserve, and was last connected at this Unix time in milliseconds.
     Contact(u64),
     /// The whole reserve has been withdrawn, or has expired.
     Dropped,
@@ -25,7 +27,7 @@ pub enum ReserveEvent {
     Added(ReserveBatch),
     /// Tasks leave the reserve.
     Removed(Vec<TaskId>),
-    /// Replaces the master's drains.
+    /// Replaces the master's drain windows.
     Drained(Vec<DrainWindow>),
     /// A run has lost its worker.
     Lost(TaskId, AttemptNo, Loss),
@@ -33,12 +35,12 @@ pub enum ReserveEvent {
     LossesReported,
     /// An interrupted run has saved a checkpoint, from which the site continues the attempt.
     Saved(TaskId, AttemptNo, SavedRun),
-    /// Replaces the numbers of failures that count against limits.
+    /// Replaces the failure count for each failure limit.
     Failures(Vec<(FailureLimit, u64)>),
 }
 
-/// The latest checkpoint of an attempt that the site continues by itself. It becomes the attempt's
-/// result if no later run has one.
+/// The latest checkpoint of an attempt that the site resumes without the master. It is reported as
+/// the attempt's result unless a later run produces a result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedRun {
     /// The interrupted run. The site has the only copy of its files.
@@ -92,12 +94,12 @@ impl StoredReserves {
         })
     }
 
-    /// Whether an earlier run of an attempt was lost or interrupted here.
+    /// Returns whether an earlier run of the attempt was lost or interrupted at this site.
     pub fn has_run(&self, attempt: AttemptId) -> bool {
         self.losses.contains_key(&attempt) || self.saved.contains_key(&attempt)
     }
 
-    /// Returns the files of all checkpoints, once for each mention.
+    /// Returns the files of all checkpoints. A file appears once per reference.
     pub fn saved_files(&self) -> impl Iterator<Item = FileRef> {
         self.saved.values().flat_map(|saved| saved.ran.files())
     }

@@ -1,5 +1,5 @@
-//! The durable state of a foreman: results that it has acknowledged, and the masters they belong
-//! to.
+//! The spool: a foreman's durable state. It mainly holds results that the foreman has acknowledged
+//! to its children but that their masters have not acknowledged yet.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -32,21 +32,21 @@ pub struct Spool {
     pub lessees: HashSet<Peer>,
     /// Files that are retained for a master, with their lengths.
     pub retained: BTreeMap<(MasterId, Digest), u64>,
-    /// The ledger of this site and the sites below.
+    /// The core time used at this site and its child sites.
     pub usage: UsageTable,
     pub(crate) reserves: super::reserves::StoredReserves,
 }
 
 impl Spool {
-    /// Returns the files of which the foreman may have the only copy.
+    /// Returns the files for which the foreman may hold the only copy.
     pub fn files(&self) -> BTreeSet<Digest> {
-        let of_results = self
+        let result_files = self
             .results
             .values()
-            .flat_map(|ran| ran.files())
+            .flat_map(|run_result| run_result.files())
             .chain(self.reserves.saved_files())
             .map(|file| file.digest);
-        of_results
+        result_files
             .chain(self.retained.keys().map(|(_, digest)| *digest))
             .collect()
     }
@@ -70,7 +70,8 @@ impl Spool {
             .collect()
     }
 
-    /// Returns the number of tasks in all reserves.
+    /// Returns the number of reserve tasks, which the site may start while their master is
+    /// unreachable.
     pub fn reserved_count(&self) -> usize {
         self.reserves
             .by_master
@@ -79,7 +80,7 @@ impl Spool {
             .sum()
     }
 
-    /// Applies an event. The same events give the same spool.
+    /// Applies an event. This is deterministic, so replaying the journal rebuilds the same spool.
     pub fn apply(&mut self, event: &SpoolEvent) {
         match event {
             SpoolEvent::Met(master, parent) => {
@@ -130,10 +131,10 @@ impl RecordedState for Spool {
 
     fn to_records(&self) -> Vec<SpoolEvent> {
         let masters = self.masters.iter();
-        let met = masters.map(|(master, parent)| SpoolEvent::Met(*master, parent.clone()));
-        let results = self.results.iter().map(|(attempt, ran)| SpooledResult {
+        let master_records = masters.map(|(master, parent)| SpoolEvent::Met(*master, parent.clone()));
+        let results = self.results.iter().map(|(attempt, run_result)| SpooledResult {
             attempt: *attempt,
-            ran: Arc::clone(ran),
+            ran: Arc::clone(run_result),
         });
         let results = cut(results, SpooledResult::weight).into_iter();
         let lessees: BTreeSet<&Peer> = self.lessees.iter().collect();
@@ -143,18 +144,18 @@ impl RecordedState for Spool {
             let files = retained.entry(*master).or_default();
             files.push(FileRef { digest, bytes });
         }
-        let kept = retained.into_iter().flat_map(|(master, files)| {
+        let retention_records = retained.into_iter().flat_map(|(master, files)| {
             let batches = cut(files, |_| FILE_REF_BYTES).into_iter();
             batches.map(move |files| SpoolEvent::Kept(master, files))
         });
         let processes = self.processes.iter();
         let processes = processes
             .map(|(master, (epoch, process))| SpoolEvent::Process(*master, *epoch, *process));
-        met.chain(processes)
+        master_records.chain(processes)
             .chain(self.projects.values().cloned().map(SpoolEvent::Project))
             .chain(results.map(SpoolEvent::Spooled))
             .chain(lessees.into_iter().cloned().map(SpoolEvent::Leased))
-            .chain(kept)
+            .chain(retention_records)
             .chain(
                 UsageRow::cut(self.usage.rows())
                     .into_iter()

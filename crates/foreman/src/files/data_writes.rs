@@ -1,7 +1,7 @@
-//! Requests to write outputs to the storage of this site, or of a site below it.
+//! Handles requests to write task outputs to the storage of this site or of a child site.
 //!
-//! A request pins its file while the driver writes it or a foreman below fetches it. Nothing is
-//! recorded: the master repeats a request whose answer it does not get.
+//! A request pins its file in the cache while the driver writes it or a child foreman fetches it.
+//! Requests are not journaled, because the master retries any that go unanswered.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,8 @@ use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::{Access, SitePolicy};
 use crate::{Effect, LocalRequest, Spool};
 
-/// Asks the driver to write a file. `sender_has_file` says whether the store has it.
+/// Asks the driver to write a file. The frame's `sender_has_file` says whether the file is in the
+/// local store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteRequest {
     /// The request, renumbered by this foreman.
@@ -25,12 +26,12 @@ pub struct WriteRequest {
     pub project: String,
 }
 
-/// The requests that have no answer yet.
+/// The write requests that have not been answered yet.
 #[derive(Debug, Default)]
 pub(crate) struct SiteWrites {
     count: u64,
     open: BTreeMap<u64, OpenWrite>,
-    /// The requests that wait for their files.
+    /// The requests whose files are still being fetched from the parent.
     fetching: BTreeMap<u64, FileRef>,
 }
 
@@ -39,14 +40,15 @@ struct OpenWrite {
     parent: LinkId,
     /// The request number that the parent chose.
     ask: u64,
-    /// The link to the site below, or `None` if the destination is at this site.
+    /// The link to the child site, or `None` if the destination is this site.
     child: Option<LinkId>,
     request: WriteRequest,
     pinned: Option<Digest>,
 }
 
 impl SiteWrites {
-    /// Accepts a parent's request, if the rules allow it. Returns its number.
+    /// Registers a parent's request and returns its local number. Sends a refusal and returns
+    /// `None` if the site's rules forbid the write or the destination is unreachable.
     pub fn accept(
         &mut self,
         links: &SiteLinks,
@@ -57,52 +59,53 @@ impl SiteWrites {
         out: &mut Vec<Effect>,
     ) -> Option<u64> {
         let peer = links.parents.peer_at(parent)?;
-        let (ask, person) = (frame.ask, frame.person.as_deref());
-        // A master may ask before it has sent a task.
+        let (parent_number, person) = (frame.ask, frame.person.as_deref());
+        // Take a master's project from its certificate name, because the spool may not know a
+        // master that has not sent a task yet.
         let project = match project_of(spool, frame.master) {
             Some(project) if peer.role != muster_proto::Role::Master => project,
             Some(_) | None => &peer.name,
         };
-        let is_here = links
+        let is_local = links
             .site
             .as_ref()
-            .is_none_or(|own| *own == frame.place.site);
+            .is_none_or(|local| *local == frame.place.site);
         let child = links
             .children
             .link_to_site(&frame.place.site)
-            .filter(|_| !is_here);
-        let access = if is_here {
+            .filter(|_| !is_local);
+        let access = if is_local {
             Access::Write(person)
         } else {
             Access::ProjectOnly
         };
         let refusal = if !policy.permits(spool, frame.master, access) {
             WriteFailure::NotAllowed
-        } else if !is_here && child.is_none() {
+        } else if !is_local && child.is_none() {
             WriteFailure::NoSite
         } else {
             self.count += 1;
-            let own = FIRST_REQUEST + self.count;
+            let local = FIRST_REQUEST + self.count;
             let request = WriteRequest {
                 project: project.to_owned(),
-                frame: WriteData { ask: own, ..frame },
+                frame: WriteData { ask: local, ..frame },
             };
             self.open.insert(
-                own,
+                local,
                 OpenWrite {
                     parent,
-                    ask,
+                    ask: parent_number,
                     child,
                     request,
                     pinned: None,
                 },
             );
-            return Some(own);
+            return Some(local);
         };
         out.push(send_now(
             parent,
             DataWritten {
-                ask,
+                ask: parent_number,
                 result: Err(refusal),
             },
         ));
@@ -112,10 +115,10 @@ impl SiteWrites {
     /// Fetches the file of a new request if the parent has the file. Otherwise, forwards the
     /// request.
     pub fn begin(&mut self, cache: &mut Cache, number: u64, out: &mut Vec<Effect>) {
-        let Some(open) = self.open.get_mut(&number) else {
+        let Some(pending) = self.open.get_mut(&number) else {
             return;
         };
-        let write = open.request.frame.write.as_deref();
+        let write = pending.request.frame.write.as_deref();
         let Some(file) = write
             .filter(|write| write.sender_has_file)
             .map(|write| write.version.file)
@@ -123,20 +126,20 @@ impl SiteWrites {
             let stored = write
                 .map(|write| write.version.file)
                 .filter(|file| cache.is_stored(file.digest));
-            return open.pass_on(cache, stored, out);
+            return pending.pass_on(cache, stored, out);
         };
-        open.pinned = Some(file.digest);
-        if cache.request_pinned(file, open.parent) {
-            out.extend(cache.fetch_from(open.parent, file.digest));
+        pending.pinned = Some(file.digest);
+        if cache.request_pinned(file, pending.parent) {
+            out.extend(cache.fetch_from(pending.parent, file.digest));
         }
         self.fetching.insert(number, file);
     }
 
-    /// Continues the requests whose fetches have ended.
+    /// Dispatches the requests whose files have arrived, and fails those whose fetches have failed.
     pub fn follow_fetches(&mut self, cache: &mut Cache, out: &mut Vec<Effect>) {
         for (number, file) in std::mem::take(&mut self.fetching) {
             match self.open.get_mut(&number) {
-                Some(open) if cache.is_stored(file.digest) => open.pass_on(cache, Some(file), out),
+                Some(pending) if cache.is_stored(file.digest) => pending.pass_on(cache, Some(file), out),
                 Some(_) if cache.is_being_fetched(file.digest) => {
                     self.fetching.insert(number, file);
                 }
@@ -145,7 +148,7 @@ impl SiteWrites {
         }
     }
 
-    /// Ends the requests that wait for their files, because the disk stays full.
+    /// Fails all requests that are still fetching their files. Called when the disk stays full.
     pub fn refuse_fetching(&mut self, cache: &mut Cache, out: &mut Vec<Effect>) {
         for number in std::mem::take(&mut self.fetching).into_keys() {
             self.end(cache, number, WriteFailure::CacheFull, out);
@@ -158,7 +161,8 @@ impl SiteWrites {
         pinned.filter(|_| answer.result == Err(WriteFailure::NoContents))
     }
 
-    /// Passes on the answer of the foreman at `child`, or of the driver.
+    /// Relays an answer to the parent. It comes from the foreman at `child`, or from the driver if
+    /// `child` is `None`.
     pub fn answer(
         &mut self,
         cache: &mut Cache,
@@ -169,26 +173,26 @@ impl SiteWrites {
         if self
             .open
             .get(&answer.ask)
-            .is_some_and(|open| open.child == child)
-            && let Some(open) = self.take(cache, answer.ask)
+            .is_some_and(|pending| pending.child == child)
+            && let Some(pending) = self.take(cache, answer.ask)
         {
             out.push(send_now(
-                open.parent,
+                pending.parent,
                 DataWritten {
-                    ask: open.ask,
+                    ask: pending.ask,
                     ..answer
                 },
             ));
         }
     }
 
-    /// Ends the requests that were received or forwarded over a lost link. Their master may choose
-    /// another result.
+    /// Aborts the requests that were received or forwarded over a lost link, because their master
+    /// may decide to write a different result.
     pub fn disconnect(&mut self, cache: &mut Cache, link: LinkId, out: &mut Vec<Effect>) {
         let links = Vec::from_iter(
             self.open
                 .iter()
-                .map(|(number, open)| (*number, open.parent, open.child)),
+                .map(|(number, pending)| (*number, pending.parent, pending.child)),
         );
         for (number, parent, child) in links {
             if parent == link {
@@ -200,29 +204,29 @@ impl SiteWrites {
         }
     }
 
-    fn end(&mut self, cache: &mut Cache, number: u64, why: WriteFailure, out: &mut Vec<Effect>) {
-        if let Some(OpenWrite { parent, ask, .. }) = self.take(cache, number) {
+    fn end(&mut self, cache: &mut Cache, number: u64, failure: WriteFailure, out: &mut Vec<Effect>) {
+        if let Some(OpenWrite { parent, ask: parent_number, .. }) = self.take(cache, number) {
             out.push(send_now(
                 parent,
                 DataWritten {
-                    ask,
-                    result: Err(why),
+                    ask: parent_number,
+                    result: Err(failure),
                 },
             ));
         }
     }
 
     fn take(&mut self, cache: &mut Cache, number: u64) -> Option<OpenWrite> {
-        let open = self.open.remove(&number)?;
-        if let Some(digest) = open.pinned {
+        let pending = self.open.remove(&number)?;
+        if let Some(digest) = pending.pinned {
             cache.unpin(digest);
         }
-        Some(open)
+        Some(pending)
     }
 }
 
 impl OpenWrite {
-    /// Hands the request to the driver or to the site below. `stored` is the request's file, if the
+    /// Hands the request to the driver or to the child site. `stored` is the request's file, if the
     /// store has it.
     fn pass_on(&mut self, cache: &mut Cache, stored: Option<FileRef>, out: &mut Vec<Effect>) {
         if let Some(file) = stored
@@ -241,5 +245,5 @@ impl OpenWrite {
     }
 }
 
-/// The first request number, above the range that reads use.
+/// The base for write request numbers, above the range that read requests use.
 const FIRST_REQUEST: u64 = 1 << 63;

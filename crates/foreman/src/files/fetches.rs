@@ -10,7 +10,7 @@ use crate::files::{full_disk, inputs, retention, staging};
 use crate::{Effect, Foreman};
 
 impl Foreman {
-    /// Handles the end of a fetch, from a parent or a child.
+    /// Handles a completed or failed fetch from a parent or a child.
     pub(crate) fn finish_fetch(
         &mut self,
         now: Time,
@@ -86,15 +86,16 @@ impl Foreman {
             }
             FetchCompletion::Failed(tasks) => {
                 for key in tasks {
-                    // The master has never had a checkpoint that was saved in its absence.
-                    let is_final = inputs::is_authoritative(&links.parents, link, key)
+                    // Trust the answer that a file is absent only if it comes from the task's
+                    // master, and not for a checkpoint saved while that master was disconnected.
+                    let is_conclusive = inputs::is_authoritative(&links.parents, link, key)
                         && !self
                             .journal
                             .spool()
                             .reserves
                             .saved_files()
                             .any(|file| file.digest == digest);
-                    let result = if is_final {
+                    let result = if is_conclusive {
                         result
                     } else {
                         FetchResult::Failed
@@ -113,13 +114,13 @@ impl Foreman {
             FetchCompletion::Ignored => {}
         }
         if is_disk_full && cache.bytes_of(digest).is_none() {
-            // Nothing needs the file any more: the part that has arrived is deleted.
+            // Nothing needs the file any more, so delete the partial download.
             let gate = Gate::Durable(self.journal.last());
             out.push(Output::Forget { digest, gate });
         }
     }
 
-    /// Handles the end of a fetch from a child.
+    /// Handles a completed or failed fetch from a child.
     fn finish_output_fetch(
         &mut self,
         link: LinkId,
@@ -140,7 +141,8 @@ impl Foreman {
                         cache.insert_pinned(file);
                     }
                 }
-                // If no result needs the file any more, the cache may evict it.
+                // Pin the file only while answering data requests, so that the cache can evict it
+                // afterwards if nothing needs it.
                 cache.insert_pinned(file);
                 self.data_requests
                     .finish_fetch(cache, journal, link, digest, Ok(file), out);
@@ -148,7 +150,8 @@ impl Foreman {
             }
 
             ResultFetchEnd::Failed(waiting) => {
-                // The site below has found the file, so another request may succeed.
+                // Answer `NoSite` instead of "not found", because the child site does have the file
+                // and a retry may succeed.
                 self.data_requests.finish_fetch(
                     cache,
                     journal,

@@ -1,14 +1,15 @@
-//! Keeps a site working on a full disk (X11).
+//! Keeps a site working when the foreman's disk is full, as long as each task's own files fit
+//! (guarantee X11).
 //!
 //! The foreman frees space in steps, each more costly than the one before:
 //!
-//! 1. A fetch finds the disk full. Idle files are evicted, and so are the inputs of tasks that have
-//!    ended. Leases ahead are returned, and new leases are parked. Masters move site outputs to
-//!    their own stores.
-//! 2. Results are stuck, and no parent is fetching any. All leases release their inputs, which
-//!    their parents still have, and one result is fetched at a time.
-//! 3. Nothing was stored for [`STALL_TIME`]. Leases that wait for space go back to their parents,
-//!    as too large if they exceed the whole disk.
+//! 1. When a fetch finds the disk full, unused files and the inputs of finished tasks are evicted.
+//!    Leases that wait for predecessors go back to their parents, and new leases are parked until
+//!    there is space. Masters move outputs kept at the site to their own stores.
+//! 2. If results still cannot be downloaded and no parent is fetching any, all leases release their
+//!    inputs, which the parents still have. Results are then downloaded one at a time.
+//! 3. If nothing could be stored for [`STALL_TIME`], the leases that wait for space go back to
+//!    their parents. A lease whose inputs exceed the whole disk is reported as too large.
 
 use std::collections::BTreeSet;
 
@@ -33,20 +34,21 @@ pub(crate) struct DiskPressure {
     refused_inputs: BTreeSet<Digest>,
     /// Whether results wait for space.
     has_refused_results: bool,
-    /// The time of the first refusal since a file was stored.
+    /// When a fetch first found the disk full. Reset whenever a file is stored.
     stalled_since: Option<Time>,
 
-    /// Whether the idle files are to be deleted, for an operator or after a failed write.
+    /// Whether all unused files should be deleted, at an operator's request or after a failed
+    /// write.
     pub is_clean_requested: bool,
 }
 
 impl DiskPressure {
-    /// Whether a file waits for space.
+    /// Returns whether any input or result is waiting for disk space.
     pub fn is_full(&self) -> bool {
         self.has_refused_results || !self.refused_inputs.is_empty()
     }
 
-    /// Whether results wait for space.
+    /// Returns whether any result is waiting for disk space.
     pub fn has_refused_results(&self) -> bool {
         self.has_refused_results
     }
@@ -56,7 +58,7 @@ impl DiskPressure {
         self.refused_inputs.insert(digest);
     }
 
-    /// Notes that a file was stored.
+    /// Resets the stall timer, because a file was stored.
     pub fn note_stored(&mut self) {
         self.stalled_since = None;
     }
@@ -71,7 +73,7 @@ impl DiskPressure {
         is_stalled
     }
 
-    /// Takes steps 1 and 2 after a fetch has found the disk full.
+    /// Performs steps 1 and 2 (see the module documentation) after a fetch has found the disk full.
     pub fn relieve(
         &mut self,
         leases: &mut SiteLeases,
@@ -83,8 +85,8 @@ impl DiskPressure {
         if !leases.admission.is_limited() {
             staging::park_all_but_first(leases, cache, links);
         }
-        let ended = Vec::from_iter(leases.arrivals.iter().map(|(attempt, _)| *attempt));
-        for attempt in ended {
+        let finished_attempts = Vec::from_iter(leases.arrivals.iter().map(|(attempt, _)| *attempt));
+        for attempt in finished_attempts {
             if leases
                 .by_task
                 .get(&attempt.key)
@@ -98,7 +100,7 @@ impl DiskPressure {
         }
     }
 
-    /// Resumes deferred results, and forgets the refusals that no longer hold.
+    /// Resumes postponed result downloads, and stops tracking files that no longer wait for space.
     pub fn update(
         &mut self,
         leases: &mut SiteLeases,
@@ -122,7 +124,8 @@ impl DiskPressure {
         }
     }
 
-    /// Deletes the idle files beyond the cache's limit, or all idle files while the disk is full.
+    /// Deletes the unused files beyond the cache's limit, or all unused files while the disk is
+    /// full.
     pub fn evict_files(
         &mut self,
         cache: &mut Cache,
@@ -144,7 +147,8 @@ impl DiskPressure {
     }
 }
 
-/// Gives a lease that was too large for its child to another one, or back to the parent.
+/// Requeues a task that did not fit on its child's disk, or gives it back to the parent if no other
+/// child may take it.
 pub(crate) fn try_larger_disk(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -169,7 +173,7 @@ pub(crate) fn try_larger_disk(
     }
 }
 
-/// Returns the waiting leases whose last untried child has left.
+/// Gives back the queued leases that have proved too large for every remaining child.
 pub(crate) fn return_too_large(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
     for (key, bytes) in leases.too_large.clone() {
         if leases.by_task[&key].stage == LeaseStage::Ready
@@ -180,15 +184,15 @@ pub(crate) fn return_too_large(leases: &mut SiteLeases, cache: &mut Cache, links
     }
 }
 
-/// Whether a connected parent is fetching results, which frees their space.
+/// Returns whether a connected parent is fetching results, which will free their space.
 fn is_uploading_results(parents: &ParentLinks, spool: &Spool) -> bool {
     let mut results = spool.results.iter();
-    results.any(|(attempt, ran)| {
-        parents.link_to(attempt.key.master).is_some() && ran.files().next().is_some()
+    results.any(|(attempt, run_result)| {
+        parents.link_to(attempt.key.master).is_some() && run_result.files().next().is_some()
     })
 }
 
-/// Takes step 2: gives up results that can never fit, and frees the disk for one of the others.
+/// Performs step 2: abandons results that can never fit, and frees the disk for one of the others.
 fn make_room_for_result(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
     let space = cache.space();
     let sizes = leases
@@ -230,7 +234,7 @@ fn make_room_for_result(leases: &mut SiteLeases, cache: &mut Cache, links: &mut 
     leases.admission.limit(cache.bytes_needed());
 }
 
-/// Takes step 3: returns the leases that wait for space.
+/// Performs step 3: gives back the leases that wait for space.
 pub(crate) fn end_stall(
     now: Time,
     leases: &mut SiteLeases,
@@ -243,17 +247,17 @@ pub(crate) fn end_stall(
             .assigned()
             .map_or(0, |task| input_bytes(&task.template, &task.body))
     };
-    // Workers do not report when they have their inputs. A worker that still lacks an input returns
-    // the lease.
+    // Estimate from the elapsed time whether a worker has its inputs, because workers do not report
+    // it. If the estimate is wrong, the worker gives the lease back.
     let has_staged = |lease: &Lease| {
         lease.unsaved_time(now) > STAGING_TIME + Span::secs(bytes_of(lease) / STAGING_BYTES_PER_S)
     };
     for key in leases_with_parent(&leases.by_task, &links.parents, has_staged) {
         leases.unpin_inputs(cache, key);
     }
-    let waits =
+    let is_waiting =
         |lease: &Lease| matches!(lease.stage, LeaseStage::Parked | LeaseStage::Staging { .. });
-    for key in leases_with_parent(&leases.by_task, &links.parents, waits) {
+    for key in leases_with_parent(&leases.by_task, &links.parents, is_waiting) {
         let bytes = bytes_of(&leases.by_task[&key]);
         if cache.space().is_too_small_for(bytes) {
             leases.counts.add_loss(Loss::DiskFull);
@@ -276,22 +280,22 @@ fn give_up_too_large(
     }
 }
 
-/// Returns the leases of connected parents, in order.
+/// Returns the leases that match `predicate` and whose parent is connected.
 ///
 /// Leases of a disconnected parent are omitted, because their inputs could not be fetched again and
-/// the site must keep working on its own (F2).
+/// the site must keep working on its own (guarantee F2).
 fn leases_with_parent(
     by_task: &LeaseMap,
     parents: &ParentLinks,
-    is_wanted: impl Fn(&Lease) -> bool,
+    predicate: impl Fn(&Lease) -> bool,
 ) -> BTreeSet<TaskKey> {
-    let wanted = by_task
+    let matching = by_task
         .iter()
-        .filter(|(key, lease)| parents.link_to(key.master).is_some() && is_wanted(lease));
-    wanted.map(|(key, _)| *key).collect()
+        .filter(|(key, lease)| parents.link_to(key.master).is_some() && predicate(lease));
+    matching.map(|(key, _)| *key).collect()
 }
 
-/// The time without a stored file after which another site should have the waiting tasks.
+/// How long the disk may reject every file before waiting tasks are given back to run elsewhere.
 const STALL_TIME: Span = Span::secs(10);
 
 /// A worker is assumed to have the inputs of a lease after this time, plus the time to transfer

@@ -16,7 +16,7 @@ use crate::links::site_links::SiteLinks;
 /// streamed to children.
 pub(crate) fn start_streaming(leases: &mut SiteLeases, cache: &mut Cache, digest: Digest) {
     if leases.admission.is_limited() {
-        // The disk may not have space for the whole file.
+        // Do not stream while disk space is short, because the whole file may not fit.
         return;
     }
     for key in cache.start_streaming(digest) {
@@ -24,7 +24,8 @@ pub(crate) fn start_streaming(leases: &mut SiteLeases, cache: &mut Cache, digest
     }
 }
 
-/// Makes tasks wait again for a file that has stopped streaming, unless they have been placed.
+/// Makes tasks wait again for a file whose download was interrupted, unless they are already
+/// assigned to a child.
 pub(crate) fn stage_again(leases: &mut SiteLeases, streamed_to: Vec<TaskKey>) {
     for key in streamed_to {
         match leases.by_task.get_mut(&key).map(|lease| &mut lease.stage) {
@@ -44,7 +45,8 @@ pub(crate) fn stage_again(leases: &mut SiteLeases, streamed_to: Vec<TaskKey>) {
     }
 }
 
-/// Fetches a file again that is missing or damaged in the store, from the parent of a lease that needs it.
+/// Refetches a file that is missing or damaged in the store, from the parent of a lease that needs
+/// it.
 pub(crate) fn replace_missing_input(
     by_task: &LeaseMap,
     cache: &mut Cache,
@@ -55,24 +57,25 @@ pub(crate) fn replace_missing_input(
     if !cache.is_stored(digest) {
         return;
     }
-    let needs_it = |lease: &Lease| {
+    let needs_file = |lease: &Lease| {
         let task = lease.assigned();
         task.is_some_and(|task| task.input_name(digest).is_some())
     };
-    let needing = by_task.iter().filter(|(_, lease)| needs_it(lease));
-    let linked = needing.filter_map(|(key, _)| Some((*key, parents.link_to(key.master)?)));
-    let link = linked.min().map(|(_, link)| link);
+    let dependent_leases = by_task.iter().filter(|(_, lease)| needs_file(lease));
+    let parent_links = dependent_leases.filter_map(|(key, _)| Some((*key, parents.link_to(key.master)?)));
+    let link = parent_links.min().map(|(_, link)| link);
     cache.replace_missing(digest, link, out);
 }
 
-/// Whether the peer of `link` can say for certain that a task's input does not exist. Only the task's own master can:
-/// another master has other files, and a foreman may have lost its files.
+/// Returns whether the peer at `link` can say for certain that a task's input does not exist. Only
+/// the task's own master can: another master has other files, and a foreman may have lost its
+/// files.
 pub(crate) fn is_authoritative(parents: &ParentLinks, link: LinkId, key: TaskKey) -> bool {
     let peer = parents.peer_at(link);
     parents.link_to(key.master) == Some(link) && peer.is_some_and(|peer| peer.role == Role::Master)
 }
 
-/// Notes that an input of a lease has arrived. With the last one the lease is ready.
+/// Records that one of a lease's inputs has arrived, and queues the lease if it was the last.
 pub(crate) fn add_input(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey) {
     let lease = leases.by_task.get_mut(&key);
     if let Some(LeaseStage::Staging { missing }) = lease.map(|lease| &mut lease.stage) {
@@ -106,15 +109,16 @@ pub(crate) fn fail_input(
         return;
     };
     let (attempt_no, name) = (lease.attempt_no, task.input_name(digest));
-    // The master may not have the outputs of predecessors yet.
-    let is_final = result == FetchResult::Absent && !lease.is_ahead();
+    // Do not fail a task that was leased before its predecessors finished, because the master may
+    // simply not have received their outputs yet.
+    let is_permanent = result == FetchResult::Absent && !lease.is_ahead();
     leases.sched.forget(key);
     match name {
-        Some(name) if is_final => {
+        Some(name) if is_permanent => {
             leases.end(cache, links, key);
             let failure = Err(Failure::InputMissing(name));
-            let ran = RunResult::without_run(foreman_name.to_owned(), failure);
-            links.report(key, attempt_no, AttemptEnd::Ran(Arc::new(ran)));
+            let run_result = RunResult::without_run(foreman_name.to_owned(), failure);
+            links.report(key, attempt_no, AttemptEnd::Ran(Arc::new(run_result)));
         }
         Some(_) | None => leases.lose(cache, links, key, Loss::NotStaged),
     }

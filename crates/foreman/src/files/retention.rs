@@ -1,4 +1,5 @@
-//! Retains site outputs for masters, and releases the outputs that no master knows.
+//! Retention of site outputs: files that stay in the foreman's store instead of being uploaded to
+//! the master. They are protected from eviction until their master frees them.
 
 use std::collections::BTreeMap;
 
@@ -24,14 +25,15 @@ pub(crate) fn set_retention(
     out: &mut Vec<Effect>,
 ) {
     let master = retain.master;
-    // Data may be found, and freed, before the first task of its master comes.
-    let is_first = parents.contains(link) && !journal.spool().masters.contains_key(&master);
-    if !is_first && !parents.brings(link, master) {
+    // Also accept a master that is not known yet, because it may look up a file in the site's
+    // storage and free it before sending its first task.
+    let is_new_master = parents.contains(link) && !journal.spool().masters.contains_key(&master);
+    if !is_new_master && !parents.brings(link, master) {
         return;
     }
-    let last: BTreeMap<Digest, Retention> = retain.files.iter().copied().collect();
+    let latest_retention: BTreeMap<Digest, Retention> = retain.files.iter().copied().collect();
     let (mut kept, mut freed) = (Vec::new(), Vec::new());
-    for (digest, retention) in last {
+    for (digest, retention) in latest_retention {
         let is_retained = journal.spool().retained.contains_key(&(master, digest));
         match (retention, cache.bytes_of(digest)) {
             (Retention::Kept, Some(bytes)) if !is_retained => kept.push(FileRef { digest, bytes }),
@@ -49,9 +51,9 @@ pub(crate) fn set_retention(
     }
 }
 
-/// Lists the files that are retained for a master, in the first frames of an inventory. A restored
-/// master may have forgotten some files, and a lost link may have dropped the frame that freed
-/// others.
+/// Tells a reconnected master which files are retained for it, so that it can free the ones it does
+/// not need. It may have forgotten some after a restore, or its request to free them may have been
+/// lost.
 pub(crate) fn send_retained(
     parents: &ParentLinks,
     journal: &SpoolJournal,
@@ -59,11 +61,11 @@ pub(crate) fn send_retained(
     peer: &Peer,
     out: &mut Vec<Effect>,
 ) {
-    let is_own = |(master, _): &(MasterId, Digest)| {
+    let belongs_to_peer = |(master, _): &(MasterId, Digest)| {
         peer.role == Role::Master && parents.brings(link, *master)
     };
     for retained in cut(
-        journal.spool().retained.keys().copied().filter(is_own),
+        journal.spool().retained.keys().copied().filter(belongs_to_peer),
         |_| RETAINED_BYTES,
     ) {
         let frame = Inventory {
@@ -92,7 +94,7 @@ pub(crate) fn free_outputs_of_absent(
         let since = links
             .masters
             .get(&master)
-            .and_then(|known| known.disconnected_at)
+            .and_then(|master_state| master_state.disconnected_at)
             .unwrap_or(started);
         if links.parents.link_to(master).is_none() && now.since(since) >= ABSENT_MASTER_GRACE {
             free_outputs_of(cache, journal, master, out);
@@ -107,12 +109,12 @@ pub(crate) fn free_outputs_of(
     master: MasterId,
     out: &mut Vec<Effect>,
 ) {
-    let own = journal
+    let retained_keys = journal
         .spool()
         .retained
         .keys()
         .filter(|(owner, _)| *owner == master);
-    for freed in cut(own.map(|(_, digest)| *digest), |_| RETAINED_BYTES) {
+    for freed in cut(retained_keys.map(|(_, digest)| *digest), |_| RETAINED_BYTES) {
         free_retained(cache, journal, master, freed, out);
     }
 }

@@ -1,4 +1,5 @@
-//! Reads files from the site directories that the foreman offers.
+//! Serves site data: task inputs that come from directories that a site exports, instead of from
+//! the master. A request for a child site's data is forwarded to that site.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::{Access, SitePolicy};
 use crate::{Effect, LocalRequest, SiteRules, SpoolEvent};
 
-/// An input that only foremen have.
+/// A state machine input that is specific to the foreman role.
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant, reason = "all are rare")]
 pub enum ForemanInput {
@@ -34,7 +35,7 @@ pub enum ForemanInput {
     },
 }
 
-/// Asks the driver to put a file of an offered directory into the store.
+/// Asks the driver to import a file from an exported directory into the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataRequest {
     /// The link to the requesting parent.
@@ -58,7 +59,7 @@ pub(crate) struct ForwardedData {
 #[derive(Debug)]
 struct Forwarded {
     request: DataRequest,
-    /// The link to the foreman below.
+    /// The link to the child foreman.
     child: LinkId,
     /// The file that the child has found, once it has answered.
     digest: Option<Digest>,
@@ -93,23 +94,23 @@ fn send_found(
     found: Result<FileRef, DataUnavailable>,
     out: &mut Vec<Effect>,
 ) {
-    let ask = request.ask;
+    let request_number = request.ask;
     out.push(send_after(
         journal.last(),
         request.link,
-        FoundData { ask, found },
+        FoundData { ask: request_number, found },
     ));
 }
 
 impl ForwardedData {
-    fn take(&mut self, is_taken: impl Fn(&Forwarded) -> bool) -> Vec<DataRequest> {
-        let taken = self.open.values().filter(|forwarded| is_taken(forwarded));
-        let taken = taken.map(|forwarded| forwarded.request.clone()).collect();
-        self.open.retain(|_, forwarded| !is_taken(forwarded));
-        taken
+    fn take(&mut self, predicate: impl Fn(&Forwarded) -> bool) -> Vec<DataRequest> {
+        let matching = self.open.values().filter(|forwarded| predicate(forwarded));
+        let matching = matching.map(|forwarded| forwarded.request.clone()).collect();
+        self.open.retain(|_, forwarded| !predicate(forwarded));
+        matching
     }
 
-    /// Looks for a file here, or asks the site below that has it.
+    /// Looks up a file at this site, or forwards the request to the child site that it names.
     pub fn find_data(
         &mut self,
         links: &SiteLinks,
@@ -119,7 +120,7 @@ impl ForwardedData {
         find: FindData,
         out: &mut Vec<Effect>,
     ) {
-        // Only parents pass on such requests.
+        // Ignore the request unless it comes from a parent and names a master.
         let Some(master) = find.master.filter(|_| links.parents.contains(link)) else {
             return;
         };
@@ -129,34 +130,35 @@ impl ForwardedData {
             master,
             path: find.path.clone(),
         };
-        let is_here = links.site.as_ref().is_none_or(|own| *own == find.site);
+        let is_local = links.site.as_ref().is_none_or(|own_site| *own_site == find.site);
         let access = match &find.person {
-            Some(person) if is_here => Access::Read(Some(person)),
+            Some(person) if is_local => Access::Read(Some(person)),
             Some(_) | None => Access::ProjectOnly,
         };
         if !policy.permits(journal.spool(), master, access) {
             return send_found(journal, &request, Err(DataUnavailable::NotAllowed), out);
         }
-        if is_here {
+        if is_local {
             return out.push(Output::Local(LocalRequest::Data(request)));
         }
         let Some(child) = links.children.link_to_site(&find.site) else {
             return send_found(journal, &request, Err(DataUnavailable::NoSite), out);
         };
         self.count += 1;
-        let ask = FIRST_REQUEST + self.count;
+        let request_number = FIRST_REQUEST + self.count;
         self.open.insert(
-            ask,
+            request_number,
             Forwarded {
                 request,
                 child,
                 digest: None,
             },
         );
-        out.push(send_now(child, FindData { ask, ..find }));
+        out.push(send_now(child, FindData { ask: request_number, ..find }));
     }
 
-    /// Fetches what a foreman below has found.
+    /// Handles a child foreman's reply: fetches the file if it was found, and relays the error
+    /// otherwise.
     pub fn fetch_found(
         &mut self,
         arrivals: &mut SiteArrivals,
@@ -212,5 +214,5 @@ impl ForwardedData {
     }
 }
 
-/// The first number for requests to foremen, above the range that reads of outputs use.
+/// The base for the numbers of forwarded requests, above the range used for reading task output.
 const FIRST_REQUEST: u64 = 1 << 62;

@@ -1,4 +1,5 @@
-//! Staging: requests the inputs of leases, or parks leases while the disk is full.
+//! Staging: fetching a lease's inputs into the site's cache. While the disk is full, a lease is
+//! *parked* instead, which means that it waits in a queue without requesting its inputs.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,7 @@ pub(crate) fn stage_or_park(
     admit_parked(leases, cache, parents, disk, out);
 }
 
-/// Requests the inputs of parked leases, in order, as far as there is space.
+/// Stages parked leases in order, for as long as their inputs fit.
 pub(crate) fn admit_parked(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -37,22 +38,23 @@ pub(crate) fn admit_parked(
     out: &mut Vec<Effect>,
 ) {
     loop {
-        let missing_of = |key: TaskKey| {
+        let missing_bytes = |key: TaskKey| {
             let task = leases.by_task.get(&key).and_then(Lease::assigned);
             task.map_or(0, |task| cache.unpinned_bytes(&task.template, &task.body))
         };
-        // Results go first: they leave the disk by themselves, and free the disks of workers.
+        // Fetch no new inputs while results wait for space. Results have priority, because they
+        // soon move on to the parent, and downloading them frees the workers' disks.
         if disk.has_refused_results()
             && leases
                 .admission
                 .first()
-                .is_some_and(|key| missing_of(key) > 0)
+                .is_some_and(|key| missing_bytes(key) > 0)
         {
             return;
         }
         let admitted = leases
             .admission
-            .admit_next(cache.bytes_needed(), missing_of);
+            .admit_next(cache.bytes_needed(), missing_bytes);
         let Some(key) = admitted else { return };
         stage(leases, cache, parents, key, out);
     }
@@ -80,7 +82,7 @@ pub(crate) fn stage(
     }
 }
 
-/// Parks all leases that wait for inputs but the first, because the disk is full.
+/// Parks every staging lease except the first. Called when the disk is full.
 pub(crate) fn park_all_but_first(
     leases: &mut SiteLeases,
     cache: &mut Cache,

@@ -1,5 +1,6 @@
-//! Links to children: offers, inventories, lost children, and the wait for inventories after a
-//! restart.
+//! Handles the foreman's children (workers and other foremen): connections, disconnections, offers
+//! and inventories. An *offer* lists a child's resources. An *inventory* lists the attempts that it
+//! holds, and is sent after each reconnect.
 
 use muster_proto::machine::Output;
 use muster_proto::outcome::Loss;
@@ -13,7 +14,8 @@ use crate::links::{masters, projects, site_rules};
 use crate::{Effect, Foreman, SiteState, Spool, SpoolEvent};
 
 impl Foreman {
-    /// Adds a child's link, unless the site has reached its limit.
+    /// Registers a newly connected child, or closes the link if the site has reached its connection
+    /// limit.
     pub(crate) fn connect_child(&mut self, link: LinkId, peer: Peer, out: &mut Vec<Effect>) {
         if !self.policy.has_room_for_child(&self.links.children) {
             let code = CloseCode::Full;
@@ -35,14 +37,14 @@ impl Foreman {
     /// Removes a child's link. The child keeps its leases until its grace period ends.
     pub(crate) fn disconnect_child(&mut self, now: Time, link: LinkId) {
         self.note_departure(now, link, Departure::LinkLost);
-        let at_stake = |key| {
+        let unsaved_time_of = |key| {
             let lease = self.leases.by_task.get(&key);
             lease.map_or(Span::ZERO, |lease| lease.unsaved_time(now))
         };
         if let Some(child) =
             self.links
                 .children
-                .disconnect(now, link, &mut self.leases.sched, at_stake)
+                .disconnect(now, link, &mut self.leases.sched, unsaved_time_of)
         {
             self.offers.set_connected(child, false);
         }
@@ -55,14 +57,14 @@ impl Foreman {
     }
 
     /// Records how long a worker will run before it exits.
-    pub(crate) fn set_time_left(&mut self, now: Time, link: LinkId, left: Span) {
+    pub(crate) fn set_time_left(&mut self, now: Time, link: LinkId, time_left: Span) {
         self.links
             .children
-            .set_time_left(now, link, left, &mut self.leases.sched);
-        self.note_activity(|table| table.set_end(link, now + left));
+            .set_time_left(now, link, time_left, &mut self.leases.sched);
+        self.note_activity(|table| table.set_end(link, now + time_left));
     }
 
-    /// Notes what a peer reports about its pools.
+    /// Records a peer's report on its pools of batch jobs or ssh hosts.
     pub(crate) fn accept_pools(&mut self, link: LinkId, frame: Pools) {
         self.note_activity(|table| table.set_paused(link, &frame));
         if self.links.children.child_at(link).is_none() {
@@ -101,7 +103,8 @@ impl Foreman {
             } else if leases.is_forwarded(attempt, child) {
                 links.children.mark_held(child, attempt.key);
             } else if self.awaited.is_some() && is_unknown(leases, journal.spool(), attempt) {
-                // The attempt may have been leased before the restart.
+                // The foreman has just restarted and may have leased this attempt before, so adopt
+                // it.
                 placement::adopt_run(now, leases, links, journal, child, held, out);
             } else if long_runs::has_come_further(now, leases, journal.spool(), policy, held) {
                 if leases.by_task.contains_key(&attempt.key) {
@@ -113,7 +116,7 @@ impl Foreman {
                 links.outbox.cancel(link, attempt);
             }
             if policy.rules.state == SiteState::Stopped && leases.is_leased(attempt, child) {
-                // The child may have missed the request.
+                // Ask the child again to stop the attempt, in case it missed the first request.
                 long_runs::vacate(leases, cache, links, attempt.key, Loss::Evicted);
             }
         }
@@ -174,8 +177,8 @@ impl Foreman {
         }
     }
 
-    /// Ends the wait after a restart when all inventories have come or are too late, and sends parents the settled
-    /// inventory.
+    /// Ends the recovery after a restart, once every child has sent its inventory or timed out.
+    /// Then sends each parent the site's final inventory.
     pub(crate) fn finish_restart(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Some(awaited) = self.awaited.take_if(|awaited| awaited.is_over(now)) else {
             return;
@@ -229,7 +232,7 @@ impl Foreman {
     }
 }
 
-/// Whether there is neither a lease of the task nor a result of the attempt.
+/// Returns whether the site has neither a lease for the task nor a result for the attempt.
 fn is_unknown(leases: &SiteLeases, spool: &Spool, attempt: AttemptId) -> bool {
     !leases.by_task.contains_key(&attempt.key)
         && !leases.arrivals.contains(attempt)

@@ -1,4 +1,5 @@
-//! Decides which master process to serve when several run from copies of the same state.
+//! Decides which master process to serve when several run from copies of the same state, for
+//! example after a restore from a backup. A process replaces another only with a higher epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use crate::durable::journal::SpoolJournal;
 use crate::{Effect, Spool, SpoolEvent};
 
 /// The in-memory state for choosing between copies of a master. The latest process of each master
-/// is in the spool.
+/// is stored durably in the `Spool`.
 #[derive(Debug)]
 pub(crate) struct MasterCopies {
     /// The foreman's start time.
@@ -23,7 +24,6 @@ pub(crate) struct MasterCopies {
 }
 
 impl MasterCopies {
-    /// Creates the state of a foreman that starts `now`.
     pub fn new(now: Time) -> Self {
         Self {
             started: now,
@@ -32,13 +32,12 @@ impl MasterCopies {
         }
     }
 
-    /// Forgets a link.
     pub fn disconnect(&mut self, link: LinkId) {
         self.raising.remove(&link);
     }
 
-    /// Tells a master that has taken over to raise its epoch, unless the epoch already outranks its
-    /// predecessor's.
+    /// Handles a master that has started from a copy of its state. Tells it to raise its epoch,
+    /// unless the epoch already outranks the previous process's.
     pub fn note_copy(
         &mut self,
         now: Time,
@@ -49,10 +48,10 @@ impl MasterCopies {
     ) {
         let since = self.known_since.get(&copy.master);
         let known_for = now.since(since.copied().unwrap_or(self.started));
-        let known = spool.processes.get(&copy.master);
-        if let Some(raise) = known.and_then(|(epoch, _)| copy.reply(*epoch, known_for)) {
+        let recorded = spool.processes.get(&copy.master);
+        if let Some(raise_frame) = recorded.and_then(|(epoch, _)| copy.reply(*epoch, known_for)) {
             self.raising.insert(link);
-            out.push(send_now(link, raise));
+            out.push(send_now(link, raise_frame));
         }
     }
 
@@ -63,28 +62,30 @@ impl MasterCopies {
         now: Time,
         journal: &mut SpoolJournal,
         link: LinkId,
-        said: MasterProcess,
+        announced: MasterProcess,
         out: &mut Vec<Effect>,
     ) {
-        let known = journal.spool().processes.get(&said.master).copied();
-        if self.raising.contains(&link) || known == Some((said.epoch, said.process)) {
+        let recorded = journal.spool().processes.get(&announced.master).copied();
+        if self.raising.contains(&link) || recorded == Some((announced.epoch, announced.process)) {
             return;
         }
-        if known.is_some_and(|(epoch, _)| epoch >= said.epoch) {
+        if recorded.is_some_and(|(epoch, _)| epoch >= announced.epoch) {
             let code = CloseCode::OtherCopy;
             return out.push(Output::Close { link, code });
         }
-        self.known_since.insert(said.master, now);
+        self.known_since.insert(announced.master, now);
         journal.record(
-            SpoolEvent::Process(said.master, said.epoch, said.process),
+            SpoolEvent::Process(announced.master, announced.epoch, announced.process),
             out,
         );
-        // A reserve runs under the recorded epoch after a crash, so no worker may know a later one.
+        // Hold assignments until the new epoch is durable. After a crash, tasks that the site
+        // starts without the master use the recorded epoch, and a worker that had seen a later
+        // epoch would ignore them.
         if journal
             .spool()
             .reserves
             .by_master
-            .contains_key(&said.master)
+            .contains_key(&announced.master)
         {
             journal.hold_assignments();
         }

@@ -1,4 +1,5 @@
-//! What masters have told the site besides their tasks: epochs, templates and drains.
+//! Per-master state at the site: the epoch, the templates (settings that many tasks share), and the
+//! drains (periods in which a host or site must not get the master's tasks).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,29 +27,29 @@ pub(crate) struct KnownMaster {
     pub disconnected_at: Option<Time>,
 }
 
-/// Adds a template. A restarted master of wire version 8 reuses template numbers for new variants,
-/// so all references to a different template with this number are dropped.
+/// Adds a template. If its id already names a different template, drops all references to the old
+/// one. This happens because a master that speaks wire version 8 reuses ids after a restart.
 pub(crate) fn add_template(
     now: Time,
     leases: &mut SiteLeases,
     cache: &mut Cache,
     links: &mut SiteLinks,
     master: MasterId,
-    number: TemplateId,
+    template_id: TemplateId,
     template: Arc<Template>,
 ) {
-    let known = links.masters.entry(master).or_default();
-    let before = known.templates.insert(number, Arc::clone(&template));
-    if before.is_none_or(|before| before == template) {
+    let master_state = links.masters.entry(master).or_default();
+    let previous = master_state.templates.insert(template_id, Arc::clone(&template));
+    if previous.is_none_or(|previous| previous == template) {
         return;
     }
-    leases.release_class(master, number);
-    // The children get the new template before its first task.
-    links.children.retire_template(master, number);
-    leases.forget_tasks_of(now, cache, links, master, number);
+    leases.release_class(master, template_id);
+    // Mark the template as unsent, so that children get the new version before its first task.
+    links.children.retire_template(master, template_id);
+    leases.forget_tasks_of(now, cache, links, master, template_id);
 }
 
-/// Forgets templates that no more tasks refer to, and tells the children.
+/// Drops the templates that a master no longer uses, and tells the children.
 pub(crate) fn retire_templates(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
@@ -59,8 +60,8 @@ pub(crate) fn retire_templates(
         return;
     }
     for template in &retire.templates {
-        if let Some(known) = links.masters.get_mut(&retire.master) {
-            known.templates.remove(template);
+        if let Some(master_state) = links.masters.get_mut(&retire.master) {
+            master_state.templates.remove(template);
         }
         leases.release_class(retire.master, *template);
         for link in links.children.retire_template(retire.master, *template) {
@@ -69,8 +70,8 @@ pub(crate) fn retire_templates(
     }
 }
 
-/// Keeps the tasks of a master away from hosts of this site and the sites below. Any parent may be
-/// the first to bring its tasks.
+/// Applies a master's drains and forwards them to child foremen. They are accepted from any parent,
+/// unless the master is already routed through a different one.
 pub(crate) fn set_drains(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
@@ -80,11 +81,11 @@ pub(crate) fn set_drains(
     out: &mut Vec<Effect>,
 ) {
     let master = drains.master;
-    let is_of_other = links
+    let is_routed_elsewhere = links
         .parents
         .link_to(master)
-        .is_some_and(|known| known != link);
-    if !links.parents.contains(link) || is_of_other {
+        .is_some_and(|route| route != link);
+    if !links.parents.contains(link) || is_routed_elsewhere {
         return;
     }
     leases.sched.set_drains(master, &drains.windows, wall);
@@ -95,7 +96,8 @@ pub(crate) fn set_drains(
     links.masters.entry(master).or_default().drains = Some(drains);
 }
 
-/// Looks for stranded leases after a drain has begun or ended.
+/// Handles the start or end of a drain: schedules a check for leases that no child can run, and
+/// lets parents retry the tasks that the site has refused.
 pub(crate) fn note_changed_drains(leases: &mut SiteLeases, parents: &mut ParentLinks) {
     leases.may_have_stranded = true;
     parents.withdraw_refusals();
@@ -106,6 +108,6 @@ pub(crate) fn tell_drains(links: &SiteLinks, link: LinkId, out: &mut Vec<Effect>
     let drains = links
         .masters
         .values()
-        .filter_map(|known| known.drains.clone());
+        .filter_map(|master_state| master_state.drains.clone());
     out.extend(drains.map(|drains| send_now(link, drains)));
 }

@@ -1,4 +1,7 @@
-//! The offers of the connected children, and their sum, which the foreman offers to its parents.
+//! Sums the children's resource offers into the offer that the foreman makes to its parents.
+//!
+//! An offer is a histogram of *shapes*, where a shape is the resources of one worker. A process is
+//! *stalled* while its disk does not respond. A child is *quarantined* after repeated failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +22,7 @@ use crate::links::site_rules::SitePolicy;
 #[derive(Debug, Default)]
 pub(crate) struct ChildOffers {
     children: BTreeMap<ChildId, ChildOffer>,
-    /// What each child offers before the site's limit of cores is applied.
+    /// Each child's offer before the site's core limit is applied.
     full: BTreeMap<ChildId, (LinkId, Offer)>,
     /// The number of workers of each shape.
     sum: BTreeMap<Resources, u64>,
@@ -44,7 +47,7 @@ struct ChildOffer {
     is_connected: bool,
     is_quarantined: bool,
     is_stalled: bool,
-    /// Whether the child has stalled and holds no lease.
+    /// Whether the child is left out of the sum because it is stalled and holds no lease.
     is_withheld: bool,
 }
 
@@ -60,18 +63,21 @@ impl ChildOffers {
         });
     }
 
-    /// Keeps the whole offer of a child, for when the site's limit of cores is divided anew.
+    /// Stores a child's untrimmed offer, which is needed when the site's core limit is
+    /// redistributed.
     pub fn set_full_offer(&mut self, child: ChildId, link: LinkId, offer: Offer) {
         self.full.insert(child, (link, offer));
     }
 
-    /// Sets the reserve that the site asks for.
+    /// Sets the site's request for a reserve: tasks that it may start while a master is
+    /// unreachable.
     pub fn set_reserve(&mut self, reserve: Option<ReserveOffer>) {
         self.has_changed |= self.reserve != reserve;
         self.reserve = reserve;
     }
 
-    /// Asks parents for no new tasks during a stall.
+    /// Records whether the foreman's own disk is stalled, so that parents send no new tasks
+    /// meanwhile.
     pub fn set_stalled(&mut self, is_stalled: bool) {
         self.has_changed |= self.is_stalled != is_stalled;
         self.is_stalled = is_stalled;
@@ -81,8 +87,8 @@ impl ChildOffers {
         self.is_stalled
     }
 
-    /// Withholds the slots of stalled children, unless they hold leases. Parents count those leases against
-    /// the offer, and would otherwise send nothing for the healthy children.
+    /// Leaves stalled children out of the sum, unless they hold leases. Parents count those leases
+    /// against the offer, and would otherwise send nothing for the healthy children.
     pub fn withhold_stalled(&mut self, sched: &Scheduler) {
         for child in self.stalled_children.clone() {
             let is_withheld = sched.lease_count(child) == 0;
@@ -100,7 +106,7 @@ impl ChildOffers {
                 .all(|child| child.is_stalled || !child.is_connected)
     }
 
-    /// Returns the whole offer of each child.
+    /// Returns each child's untrimmed offer.
     pub fn full_offers(&self) -> Vec<(ChildId, LinkId, Offer)> {
         let offers = self.full.iter();
         offers
@@ -130,11 +136,11 @@ impl ChildOffers {
             .children
             .values()
             .filter(|child| child.is_connected && !child.is_quarantined && !child.is_withheld);
-        for (worker, more) in offering.flat_map(|child| &child.counted) {
+        for (worker, extra_count) in offering.flat_map(|child| &child.counted) {
             let count = sum.entry(worker).or_default();
-            *count = count.saturating_add(*more).min(WORKERS_PER_SHAPE_MAX);
+            *count = count.saturating_add(*extra_count).min(WORKERS_PER_SHAPE_MAX);
         }
-        // The largest workers sort last.
+        // Reverse the order, so that truncation keeps the largest workers.
         sum.into_iter()
             .rev()
             .take(COUNTED_WORKERS_MAX)
@@ -142,18 +148,18 @@ impl ChildOffers {
             .collect()
     }
 
-    /// Whether the sum may have changed since the last offer to parents.
+    /// Returns whether the sum may have changed since the last offer to parents.
     pub fn has_changed(&self) -> bool {
         self.has_changed
     }
 
-    /// Returns the cores of the sum, in thousandths.
+    /// Returns the total offered millicores.
     pub fn cores_milli(&self) -> u64 {
-        let each = self
+        let cores_per_shape = self
             .sum
             .iter()
             .map(|(shape, count)| u64::from(shape.cores_milli).saturating_mul(*count));
-        each.fold(0, u64::saturating_add)
+        cores_per_shape.fold(0, u64::saturating_add)
     }
 
     /// Returns the capabilities that both this release and at least one connected child have.
@@ -162,23 +168,22 @@ impl ChildOffers {
             .children
             .values()
             .filter(|child| child.is_connected && !child.shapes.is_empty());
-        let mut of_children = offering.map(|child| child.capabilities);
-        let some = Capabilities::ALL.within(of_children.clone().collect());
-        // Any child may get a lease ahead, and a child of an earlier release would run it in vain.
+        let mut child_capabilities = offering.map(|child| child.capabilities);
+        let supported = Capabilities::ALL.within(child_capabilities.clone().collect());
+        // Advertise `LEASES_AHEAD` only if every child supports it. Any child may get such a lease,
+        // and its run on an older release would be wasted.
         let ahead = Capabilities::LEASES_AHEAD;
-        if of_children.all(|capabilities| capabilities.contains(ahead)) {
-            some
+        if child_capabilities.all(|capabilities| capabilities.contains(ahead)) {
+            supported
         } else {
-            some.without(ahead)
+            supported.without(ahead)
         }
     }
 
-    /// Notes that a child's link was made or lost.
     pub fn set_connected(&mut self, child: ChildId, is_connected: bool) {
         self.change(child, |offer| offer.is_connected = is_connected);
     }
 
-    /// Notes that a child's quarantine has begun or ended.
     pub fn set_quarantined(&mut self, child: ChildId, is_quarantined: bool) {
         self.change(child, |offer| offer.is_quarantined = is_quarantined);
     }
@@ -203,23 +208,24 @@ impl ChildOffers {
         self.has_changed = true;
     }
 
-    /// The sum by shape, within the limits of an offer.
+    /// Returns the worker count for each shape, reduced to fit an offer's size limits.
     fn to_offer(&self) -> Vec<(Resources, u32)> {
         let mut shapes = self.sum.clone();
         while shapes.len() > SHAPES_MAX {
-            // The smallest shape replaces the nearest larger one: a task that fits the smaller fits the larger.
-            let Some((small, count)) = shapes.pop_first() else {
+            // Count the nearest larger shape as the smallest one. This is safe, because a task that
+            // fits the smaller shape also fits the larger.
+            let Some((smallest, count)) = shapes.pop_first() else {
                 break;
             };
-            let nearest = shapes.keys().find(|shape| small.fits(shape)).copied();
-            if let Some(more) = nearest.and_then(|shape| shapes.remove(&shape)) {
-                shapes.insert(small, count + more);
+            let nearest = shapes.keys().find(|shape| smallest.fits(shape)).copied();
+            if let Some(extra_count) = nearest.and_then(|shape| shapes.remove(&shape)) {
+                shapes.insert(smallest, count + extra_count);
             }
         }
-        let within = |count: u64| count.min(u64::from(WORKERS_PER_SHAPE_MAX)) as u32;
+        let clamp_count = |count: u64| count.min(u64::from(WORKERS_PER_SHAPE_MAX)) as u32;
         shapes
             .into_iter()
-            .map(|(shape, count)| (shape, within(count)))
+            .map(|(shape, count)| (shape, clamp_count(count)))
             .collect()
     }
 
@@ -247,7 +253,8 @@ impl ChildOffers {
         foreman_name: &str,
         out: &mut Vec<Effect>,
     ) {
-        // Reporting a full disk makes masters download their site outputs.
+        // Also report a full disk when the site is leaving, because that makes masters download the
+        // outputs that they keep here.
         let is_disk_full = disk.is_full()
             || cache.exceeds_disk_limit()
             || policy.rules.state == crate::SiteState::Leaving;

@@ -21,13 +21,13 @@ pub(crate) struct ParentLinks {
     needs_update: bool,
     /// Whether a parent may not have the current state of the site's pools.
     needs_pools: bool,
-    /// The record that the last report of a refused task waits for. Offers wait for this record
-    /// too, because a parent stops sending tasks of the refused kind until it gets an offer after
-    /// the report.
+    /// The journal record that must be durable before the latest refusal is reported. Offers wait
+    /// for it too, so that they cannot overtake the report: a parent sends no tasks of a refused
+    /// kind until it gets a later offer.
     refusal_gate: Lsn,
-    /// Whether a refusal is reported at the end of this turn.
+    /// Whether the next batch of reports includes a refusal.
     has_refusal: bool,
-    /// Whether a task was refused since refusals were last withdrawn.
+    /// Whether a task was refused since the last call to `withdraw_refusals`.
     has_refused: bool,
 }
 
@@ -56,7 +56,7 @@ impl ParentLinks {
     }
 
     pub fn disconnect(&mut self, link: LinkId) {
-        self.link_by_master.retain(|_, known| *known != link);
+        self.link_by_master.retain(|_, route| *route != link);
         if let Some(peer) = self.peer_by_link.remove(&link)
             && self.link_of(&peer) == Some(link)
         {
@@ -115,7 +115,7 @@ impl ParentLinks {
             .map(|(master, link)| (*master, *link))
     }
 
-    /// Notes the tasks of a parent for which this site may start workers.
+    /// Stores a parent's waiting tasks, for which this site may start workers.
     pub fn set_demand(&mut self, link: LinkId, tasks: Vec<WaitingTasks>) {
         let peer = self.peer_by_link.get(&link);
         if let Some(parent) = peer.and_then(|peer| self.connected.get_mut(peer)) {
@@ -154,14 +154,14 @@ impl ParentLinks {
         }
     }
 
-    /// Notes that a task of `master` is refused in this turn.
+    /// Records that the site has refused one of `master`'s tasks.
     pub fn note_refusal(&mut self, master: MasterId) {
         self.has_refused = true;
-        // A disconnected parent gets no report.
+        // The refusal is only reported if the parent is connected.
         self.has_refusal |= self.link_to(master).is_some();
     }
 
-    /// Notes the record for which the reports of this turn wait.
+    /// Updates `refusal_gate` if the reports that wait for `reports_gate` include a refusal.
     pub fn end_turn(&mut self, reports_gate: Lsn) {
         if std::mem::take(&mut self.has_refusal) {
             self.refusal_gate = reports_gate;

@@ -1,4 +1,7 @@
-//! Links to parents: handles their assignments, and resends the site's state after a reconnect.
+//! Handles the foreman's parents (masters and other foremen): accepts their assignments, and
+//! resends the site's results and leases after a reconnect.
+//!
+//! A master's *reserve* is the set of its tasks that the site may start while it is unreachable.
 
 use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};
@@ -23,15 +26,15 @@ impl Foreman {
         peer: Peer,
         out: &mut Vec<Effect>,
     ) {
-        let brought = self
+        let routed_masters = self
             .journal
             .spool()
             .masters
             .iter()
-            .filter(|(_, by)| **by == peer);
+            .filter(|(_, parent)| **parent == peer);
         self.links
             .parents
-            .connect(link, &peer, brought.map(|(master, _)| *master));
+            .connect(link, &peer, routed_masters.map(|(master, _)| *master));
         self.hand_over_reserves(link, out);
         self.leases.may_have_stranded |= !self.reserves.is_empty();
         if let Some(activity) = &mut self.activity {
@@ -51,8 +54,8 @@ impl Foreman {
         retention::send_retained(&self.links.parents, &self.journal, link, &peer, out);
         self.send_usage(link, self.journal.spool().usage.rows(), out);
         self.send_inventory(now, link, &peer, out);
-        let is_own = |task: TaskKey| self.links.parents.brings(link, task.master);
-        self.cache.resume_fetches(link, is_own, out);
+        let uses_link = |task: TaskKey| self.links.parents.brings(link, task.master);
+        self.cache.resume_fetches(link, uses_link, out);
     }
 
     /// Removes a parent's link. Tasks whose inputs were streaming from that parent wait for them
@@ -61,10 +64,11 @@ impl Foreman {
         let streamed_to = self.cache.disconnect(link);
         inputs::stage_again(&mut self.leases, streamed_to);
         self.links.parents.disconnect(link);
-        // Tasks of other masters may wait for the same files.
+        // Resume the fetches over the remaining links, because other masters' tasks may need the
+        // same files.
         for (master, link) in self.links.parents.routes() {
-            let is_own = |task: TaskKey| task.master == master;
-            self.cache.resume_fetches(link, is_own, out);
+            let uses_link = |task: TaskKey| task.master == master;
+            self.cache.resume_fetches(link, uses_link, out);
         }
     }
 
@@ -77,19 +81,19 @@ impl Foreman {
         peer: &Peer,
         out: &mut Vec<Effect>,
     ) {
-        let own = self
+        let parent_leases = self
             .leases
             .by_task
             .iter()
             .filter(|(key, _)| is_routed_through(self.journal.spool(), key.master, peer));
-        let held = own.map(|(key, lease)| lease.to_held(now, *key));
+        let held = parent_leases.map(|(key, lease)| lease.to_held(now, *key));
         let mut held: Vec<HeldAttempt> = held.collect();
         held.sort_unstable_by_key(|held| held.attempt);
         let settled = self.awaited.is_none();
         muster_sched::send_inventory(link, held, settled, Gate::Durable(self.journal.last()), out);
     }
 
-    /// Takes the leases that a parent assigns.
+    /// Accepts the templates and leases in an `Assign` frame.
     pub(crate) fn accept_assignment(
         &mut self,
         now: Time,
@@ -108,19 +112,19 @@ impl Foreman {
         if !self.accept_master(link, master, epoch, out) {
             return;
         }
-        let known = self.links.masters.entry(master).or_default();
-        if known.templates.len() + templates.len() > TEMPLATES_PER_MASTER_MAX {
+        let master_state = self.links.masters.entry(master).or_default();
+        if master_state.templates.len() + templates.len() > TEMPLATES_PER_MASTER_MAX {
             let code = CloseCode::Protocol;
             return out.push(Output::Close { link, code });
         }
-        for (number, template) in templates {
+        for (template_id, template) in templates {
             masters::add_template(
                 now,
                 &mut self.leases,
                 &mut self.cache,
                 &mut self.links,
                 master,
-                number,
+                template_id,
                 template,
             );
         }
@@ -129,7 +133,8 @@ impl Foreman {
             .set_usage_elsewhere(master, usage_elsewhere);
         self.backlog.note_assignment(master, link);
         for task in tasks {
-            // A result from the reserve may have crossed the assignment of the same attempt.
+            // Skip an attempt that has already run from the reserve. Its result and this assignment
+            // crossed in transit.
             if !self.reserves.is_empty()
                 && self.has_result(AttemptId::new(master, task.task, task.attempt_no))
             {
@@ -160,13 +165,13 @@ impl Foreman {
                 return false;
             }
         };
-        let known = self.links.masters.entry(master).or_default();
-        if epoch < known.epoch {
+        let master_state = self.links.masters.entry(master).or_default();
+        if epoch < master_state.epoch {
             return false;
         }
-        known.epoch = epoch;
+        master_state.epoch = epoch;
         if let Some(peer) = new_parent {
-            // The new parent has not received an inventory of the reserve.
+            // Drop the reserve, because the new parent was never told what it contains.
             self.drop_reserve(master, out);
             self.links.parents.set_route(master, &peer);
             self.journal
@@ -174,7 +179,8 @@ impl Foreman {
             self.policy
                 .set_weight(&mut self.leases.sched, self.journal.spool(), master);
             projects::pass_on_project(&self.links.children, self.journal.spool(), master, out);
-            // After a crash the foreman refuses results of a master that its spool does not name.
+            // Hold assignments until the `Met` record is durable. Otherwise the foreman would not
+            // know this master after a crash, and would refuse its results.
             self.journal.hold_assignments();
             // Earlier attempts may have arrived through another parent. Their results now go to the
             // new parent.
@@ -222,11 +228,11 @@ impl Foreman {
                 return long_runs::list_for_parent(&links.parents, journal, held, out);
             }
         }
-        let known = links.masters.get(&master);
-        let template = known.and_then(|known| known.templates.get(&template_id).cloned());
-        let is_ahead = !body.dependencies.is_empty();
-        // A lease ahead that has not started is reported as returned, not as lost.
-        let refusal = |loss| AttemptEnd::Lost(if is_ahead { Loss::Returned } else { loss });
+        let master_state = links.masters.get(&master);
+        let template = master_state.and_then(|master_state| master_state.templates.get(&template_id).cloned());
+        let has_predecessors = !body.dependencies.is_empty();
+        // A refused task that still has unfinished predecessors is reported as returned, not lost.
+        let refusal = |loss| AttemptEnd::Lost(if has_predecessors { Loss::Returned } else { loss });
         let Some(template) = template else {
             return links.report(key, attempt_no, refusal(Loss::Forgotten));
         };
@@ -245,7 +251,7 @@ impl Foreman {
             body,
         };
         leases.by_task.insert(key, Lease::new(attempt_no, task));
-        if is_ahead {
+        if has_predecessors {
             leases_ahead::await_predecessors(now, leases, cache, links, journal, key, out);
         } else {
             staging::stage_or_park(leases, cache, &links.parents, &self.disk, key, out);

@@ -1,5 +1,6 @@
-//! Tracks the projects whose tasks reach this site, directly or through another foreman. If a
-//! project was recreated, the old project's tasks run only while no other tasks wait.
+//! Tracks the projects whose tasks reach this site, directly or through another foreman. A project
+//! is *replaced* when its owner recreates it under the same name. A replaced project's tasks run
+//! only while no other tasks wait.
 
 use muster_proto::wire::ProjectInfo;
 use muster_proto::{LinkId, MasterId, Peer, Role, TaskKey, Time};
@@ -40,8 +41,8 @@ pub(crate) fn pass_on_project(
     out: &mut Vec<Effect>,
 ) {
     if let Some(project) = project_info(spool, master) {
-        let below = children.foreman_links().into_iter();
-        out.extend(below.map(|link| send_now(link, project.clone())));
+        let child_links = children.foreman_links().into_iter();
+        out.extend(child_links.map(|link| send_now(link, project.clone())));
     }
 }
 
@@ -54,15 +55,15 @@ pub(crate) fn tell_projects(spool: &Spool, link: LinkId, out: &mut Vec<Effect>) 
     );
 }
 
-/// Returns the name of a master's project. The name is unknown if the parent is a foreman of wire
-/// version 8.
+/// Returns the name of a master's project. Returns `None` if the parent is a foreman that speaks
+/// wire version 8, which does not relay the name.
 pub(crate) fn project_of(spool: &Spool, master: MasterId) -> Option<&str> {
-    let told = spool.projects.get(&master).map(|project| &project.name);
+    let announced_name = spool.projects.get(&master).map(|project| &project.name);
     let parent = spool
         .masters
         .get(&master)
         .filter(|peer| peer.role == Role::Master);
-    told.or(parent.map(|peer| &peer.name)).map(String::as_str)
+    announced_name.or(parent.map(|peer| &peer.name)).map(String::as_str)
 }
 
 /// Returns the project to which a master's attempts are charged. Falls back to the parent's name if
@@ -85,11 +86,11 @@ fn project_info(spool: &Spool, master: MasterId) -> Option<ProjectInfo> {
 }
 
 fn known_projects(spool: &Spool) -> Vec<ProjectInfo> {
-    let untold = spool
+    let unannounced = spool
         .masters
         .keys()
         .filter(|master| !spool.projects.contains_key(master));
-    let masters = spool.projects.keys().chain(untold);
+    let masters = spool.projects.keys().chain(unannounced);
     masters
         .filter_map(|master| project_info(spool, *master))
         .collect()
@@ -123,9 +124,10 @@ pub(crate) fn yield_replaced(
     let mut replaced: Vec<(bool, TaskKey)> = replaced
         .map(|(key, lease)| (!matches!(lease.stage, LeaseStage::Leased { .. }), *key))
         .collect();
-    // Drop waiting leases first, and then the most recently started.
+    // Sort so that the reverse loop below drops waiting leases first, and then the newest tasks.
     replaced.sort_unstable();
-    // An outstanding inventory may list more leases of replaced projects.
+    // Keep checking while children's inventories are outstanding after a restart, because they may
+    // list more leases of replaced projects.
     leases.may_have_replaced = !replaced.is_empty() || awaited.is_some();
     for (is_waiting, key) in replaced.into_iter().rev() {
         if !is_waiting {

@@ -1,4 +1,5 @@
-//! The peers of the site, and the messages that a turn collects for them.
+//! Groups the foreman's parents, masters and children with the outbox that batches messages to
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use muster_sched::{ChildRegistry, Outbox};
 use crate::links::masters::KnownMaster;
 use crate::links::parent_links::ParentLinks;
 
-/// The peers of the site: where a message about a master or to a child goes.
+/// The site's peers, and the messages queued for them.
 #[derive(Debug, Default)]
 pub(crate) struct SiteLinks {
     /// The name of the foreman's own site.
@@ -21,21 +22,23 @@ pub(crate) struct SiteLinks {
 }
 
 impl SiteLinks {
-    /// Returns the sites below this one, up to the limit for an offer.
+    /// Returns the names of up to `SITES_BELOW_MAX` descendant sites.
     pub fn sites_below(&self) -> Vec<String> {
         let sites = self.children.sites().filter(|_| self.site.is_some());
         let sites: BTreeSet<&String> = sites.map(|(site, _)| site).collect();
         sites.into_iter().take(SITES_BELOW_MAX).cloned().collect()
     }
 
-    /// Returns the site of a child that is a foreman, if this foreman knows its own site.
+    /// Returns a child foreman's site name. Returns `None` for a worker, or if this site has no
+    /// name.
     pub fn site_below(&self, child: muster_sched::ChildId) -> Option<String> {
         let peer = self.children.peer_of(child)?;
         (peer.role == muster_proto::Role::Foreman && self.site.is_some()).then(|| peer.site.clone())
     }
 
-    /// Reports the end of an attempt to its parent. A disconnected parent learns it after the reconnect: a result from the
-    /// spool, a loss from the inventory.
+    /// Reports the end of an attempt to its parent. If the parent is disconnected, nothing is
+    /// queued: after the reconnect, results are resent, and the parent infers losses from the
+    /// site's list of leases.
     pub fn report(&mut self, key: TaskKey, attempt_no: AttemptNo, end: AttemptEnd) {
         if matches!(end, AttemptEnd::Lost(Loss::NotServed)) {
             self.parents.note_refusal(key.master);

@@ -1,4 +1,5 @@
-//! Enforces the site's rules, which override the requests of masters.
+//! Enforces the rules that a site's operator sets, such as who may run tasks and on how many cores.
+//! They take precedence over what masters request.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,7 +31,8 @@ pub struct SiteRules {
     pub cores_milli_max: Option<u64>,
     /// The maximum number of connected workers and foremen.
     pub links_max: Option<u32>,
-    /// How much work the site holds in reserve for each master; zero for none.
+    /// How much of each master's work the site holds in reserve, to run while that master is
+    /// unreachable. Zero disables reserves.
     pub reserve: muster_proto::Span,
     /// The people whose tasks may run.
     pub people: ServedPeople,
@@ -42,20 +44,20 @@ pub struct SiteRules {
     pub weights: BTreeMap<String, u32>,
     /// The drain windows that apply to all projects.
     pub drains: Vec<DrainWindow>,
-    /// What users are told about a site that is not open, and whom to ask.
+    /// The notice shown to users while the site is not open, including whom to contact.
     pub note: Option<NoteKind>,
     /// The limits on core time.
     pub budgets: Vec<Budget>,
     /// The contact for questions about a budget.
     pub contact: Option<String>,
-    /// Whether these are the previous rules, because the file has an error.
+    /// Whether the rules file has an error, so that these are the last valid rules.
     pub is_outdated: bool,
 }
 
-/// A rule about the names of projects.
+/// A filter on project names.
 #[derive(Clone)]
 pub struct ServedProjects {
-    /// The rule as text. Rules with the same text are the same.
+    /// The filter's source text, which is used to compare filters.
     pub text: String,
     /// Returns whether the rule allows a project name.
     pub allows: Arc<dyn Fn(&str) -> bool + Send + Sync>,
@@ -89,13 +91,14 @@ pub enum SiteState {
     Leaving,
 }
 
-/// What a person wants to do at a site. The person is `None` for the federation's owner.
+/// An action to authorize, with the name of the person who requests it, or `None` for the
+/// federation's owner.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Access<'a> {
     Run(Option<&'a str>),
     Read(Option<&'a str>),
     Write(Option<&'a str>),
-    /// A request that names no person, or that only passes through to a site below.
+    /// A request that names no person, or that is only forwarded to a child site.
     ProjectOnly,
 }
 
@@ -166,39 +169,40 @@ impl SitePolicy {
         })
     }
 
-    /// Whether a budget for all projects and people is used up.
+    /// Returns whether a site-wide budget is used up.
     pub fn is_spent(&self) -> bool {
         self.spent
             .iter()
             .any(|budget| budget.project.is_none() && budget.person.is_none())
     }
 
-    /// Whether the site gives tasks to its workers.
+    /// Returns whether the site may start tasks.
     pub fn is_open(&self) -> bool {
         !self.is_draining && self.rules.state == SiteState::Open && !self.is_spent()
     }
 
-    /// Whether one more child may be linked.
+    /// Returns whether the connection limit allows another child.
     pub fn has_room_for_child(&self, children: &ChildRegistry) -> bool {
         let links = children.connected().count();
         let links_max = self.rules.links_max.map(|links_max| links_max as usize);
         links_max.is_none_or(|links_max| links < links_max)
     }
 
-    /// Returns how many more cores the site allows than its workers have, in thousandths.
+    /// Returns the millicores that remain under the site's limit after counting its current
+    /// workers.
     pub fn cores_milli_left(&self, offers: &ChildOffers) -> u64 {
         self.rules
             .cores_milli_max
-            .map_or(u64::MAX, |most| most.saturating_sub(offers.cores_milli()))
+            .map_or(u64::MAX, |limit| limit.saturating_sub(offers.cores_milli()))
     }
 
-    /// Whether the site would run these tasks of a parent.
+    /// Returns whether the submitter of these waiting tasks may use the site.
     pub fn serves_waiting(&self, tasks: &WaitingTasks) -> bool {
         self.permits_person(Access::Run(tasks.submitter.as_deref()))
     }
 }
 
-/// Vacates the leases that the rules no longer allow.
+/// Stops and gives back the leases that the rules no longer allow.
 pub(crate) fn vacate_forbidden(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -220,11 +224,11 @@ pub(crate) fn vacate_forbidden(
         }
         SiteState::Closed | SiteState::Leaving | SiteState::Stopped => Some(Loss::Evicted),
     };
-    let ended = leases.by_task.iter();
-    let ended = ended.filter_map(|(key, lease)| Some((*key, loss_of(key, lease)?)));
-    let mut ended: Vec<(TaskKey, Loss)> = ended.collect();
-    ended.sort_unstable();
-    for (key, loss) in ended {
+    let forbidden = leases.by_task.iter();
+    let forbidden = forbidden.filter_map(|(key, lease)| Some((*key, loss_of(key, lease)?)));
+    let mut forbidden: Vec<(TaskKey, Loss)> = forbidden.collect();
+    forbidden.sort_unstable();
+    for (key, loss) in forbidden {
         long_runs::vacate(leases, cache, links, key, loss);
     }
 }
@@ -255,7 +259,8 @@ pub(crate) fn forget_offer(
     }
 }
 
-/// Gives each child's offer to the scheduler, until the cores that the site allows are used up.
+/// Passes the children's offers to the scheduler, trimmed so that their total stays within the
+/// site's core limit.
 pub(crate) fn limit_offers(
     offers: &mut ChildOffers,
     sched: &mut Scheduler,
@@ -263,9 +268,9 @@ pub(crate) fn limit_offers(
     pools: &mut PoolTracker,
     policy: &SitePolicy,
 ) {
-    let mut left = policy.rules.cores_milli_max.unwrap_or(u64::MAX);
+    let mut millicores_left = policy.rules.cores_milli_max.unwrap_or(u64::MAX);
     for (child, link, mut offer) in offers.full_offers() {
-        offer.shapes = cut(&offer.shapes, &mut left);
+        offer.shapes = cut(&offer.shapes, &mut millicores_left);
         let largest = offer
             .shapes
             .iter()
@@ -288,37 +293,37 @@ pub(crate) fn set_offer(
     link: LinkId,
     offer: &Offer,
 ) {
-    // The child may now accept tasks that the site has refused.
+    // Let parents retry refused tasks, because the child may now accept them.
     links.parents.withdraw_refusals();
     links.children.set_offer(link, offer, sched);
     offers.set_offer(child, offer.clone());
     pools.set_offer(link, offer, &links.children);
 }
 
-/// Trims the shapes of an offer to `left` thousandths of a core, and subtracts the trimmed offer
-/// from `left`.
-fn cut(shapes: &[(Resources, u32)], left: &mut u64) -> Vec<(Resources, u32)> {
-    let mut within: BTreeMap<Resources, u32> = BTreeMap::new();
+/// Trims a list of `(worker resources, worker count)` to at most `millicores_left`, and subtracts
+/// the cores that it keeps from `millicores_left`.
+fn cut(shapes: &[(Resources, u32)], millicores_left: &mut u64) -> Vec<(Resources, u32)> {
+    let mut trimmed: BTreeMap<Resources, u32> = BTreeMap::new();
     for (shape, workers) in shapes {
         let cores = u64::from(shape.cores_milli).max(1);
-        let whole = u32::try_from(*left / cores)
+        let whole_workers = u32::try_from(*millicores_left / cores)
             .unwrap_or(u32::MAX)
             .min(*workers);
-        *left -= u64::from(whole) * cores;
-        if whole > 0 {
-            *within.entry(*shape).or_default() += whole;
+        *millicores_left -= u64::from(whole_workers) * cores;
+        if whole_workers > 0 {
+            *trimmed.entry(*shape).or_default() += whole_workers;
         }
-        if whole < *workers && *left > 0 {
-            let cores_milli = u32::try_from(*left).unwrap_or(u32::MAX);
-            let part = Resources {
+        if whole_workers < *workers && *millicores_left > 0 {
+            let cores_milli = u32::try_from(*millicores_left).unwrap_or(u32::MAX);
+            let partial_worker = Resources {
                 cores_milli,
                 ..*shape
             };
-            *within.entry(part).or_default() += 1;
-            *left = 0;
+            *trimmed.entry(partial_worker).or_default() += 1;
+            *millicores_left = 0;
         }
     }
-    within.into_iter().collect()
+    trimmed.into_iter().collect()
 }
 
 #[cfg(test)]
@@ -333,13 +338,13 @@ mod tests {
             memory_bytes: 1 << 30,
             disk_bytes: 1 << 30,
         };
-        let mut left = 10_000;
-        assert_eq!(cut(&[(shape(4), 1)], &mut left), [(shape(4), 1)]);
+        let mut millicores_left = 10_000;
+        assert_eq!(cut(&[(shape(4), 1)], &mut millicores_left), [(shape(4), 1)]);
         assert_eq!(
-            cut(&[(shape(4), 3)], &mut left),
+            cut(&[(shape(4), 3)], &mut millicores_left),
             [(shape(2), 1), (shape(4), 1)]
         );
-        assert_eq!(left, 0);
-        assert_eq!(cut(&[(shape(4), 3)], &mut left), []);
+        assert_eq!(millicores_left, 0);
+        assert_eq!(cut(&[(shape(4), 3)], &mut millicores_left), []);
     }
 }

@@ -1,5 +1,6 @@
-//! Turns the entries of a reserve into leases while their master is away, and ends the leases that
-//! have not started when the site can no longer run them.
+//! Activates and deactivates reserves. A reserve holds tasks, called entries, that the site may
+//! start while their master is disconnected. Activation turns the entries into leases, and
+//! deactivation ends those that have not started.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +15,7 @@ use crate::files::staging;
 use crate::{Effect, Foreman};
 
 impl Foreman {
-    /// Starts, stops and expires reserves, according to the links to their masters.
+    /// Activates, deactivates or drops each reserve, depending on whether its master is connected.
     pub(crate) fn update_reserves(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.reserves.next_check = None;
         for master in self.masters_with_reserve() {
@@ -33,7 +34,7 @@ impl Foreman {
     fn has_expired(&mut self, now: Time, master: MasterId, out: &mut Vec<Effect>) -> bool {
         let is_connected = self.links.parents.link_to(master).is_some();
         let live = self.reserves.by_master.entry(master).or_default();
-        let has_left = std::mem::replace(&mut live.was_connected, is_connected) && !is_connected;
+        let has_just_disconnected = std::mem::replace(&mut live.was_connected, is_connected) && !is_connected;
         let (spool, wall) = (self.journal.spool(), self.config.wall);
         let Some(stored) = spool.reserves.by_master.get(&master) else {
             return true;
@@ -44,7 +45,7 @@ impl Foreman {
             .is_some_and(|project| project.is_replaced);
         let has_entries = !stored.entries.is_empty();
         let mut age = Span::millis(wall.ms_at(now).saturating_sub(stored.contact_ms));
-        if has_left || is_connected && has_entries && age >= CONTACT_INTERVAL {
+        if has_just_disconnected || is_connected && has_entries && age >= CONTACT_INTERVAL {
             self.record_contact(now, master, out);
             age = Span::ZERO;
         }
@@ -62,7 +63,8 @@ impl Foreman {
     }
 
     fn may_run_reserve(&mut self, now: Time, master: MasterId) -> bool {
-        // After a restart, the master may be reachable and workers may still run these tasks.
+        // After a restart, wait until `settled_at`, because the master may be about to reconnect
+        // and workers may still be running these tasks.
         self.reserves.check_at(now, self.settled_at);
         let now_ms = self.config.wall.ms_at(now);
         let mut drains = self
@@ -87,21 +89,22 @@ impl Foreman {
         let stored = &self.journal.spool().reserves.by_master[&master];
         let reserve = self.reserves.by_master.entry(master).or_default();
         if !std::mem::replace(&mut reserve.is_active, true) {
-            // Workers ignore assignments of an old epoch, and after a restart only the journal has
-            // the current epoch.
+            // Restore the epoch from the journal, the only source after a restart, because workers
+            // ignore assignments with an old epoch.
             if let Some((epoch, _)) = self.journal.spool().processes.get(&master) {
-                let known = self.links.masters.entry(master).or_default();
-                known.epoch = known.epoch.max(*epoch);
+                let master_state = self.links.masters.entry(master).or_default();
+                master_state.epoch = master_state.epoch.max(*epoch);
             }
             self.leases
                 .sched
                 .set_drains(master, &stored.drains, self.config.wall);
-            // What people use at other sites is no longer known.
+            // Clear the fair-share usage from other sites, which cannot be updated without the
+            // master.
             self.leases.sched.set_usage_elsewhere(master, Vec::new());
             // Interleave the tasks of different people, because the first leases may get slots
             // immediately.
             let mut counts = BTreeMap::new();
-            let turns = stored.entries.iter().map(|(task, entry)| {
+            let sort_keys = stored.entries.iter().map(|(task, entry)| {
                 let priority = Reverse(entry.template.policy.priority);
                 let count: &mut u64 = counts
                     .entry((priority, &entry.template.submitter))
@@ -109,20 +112,20 @@ impl Foreman {
                 *count += 1;
                 (priority, *count, *task)
             });
-            reserve.pending = BTreeSet::from_iter(turns)
+            reserve.pending = BTreeSet::from_iter(sort_keys)
                 .into_iter()
                 .rev()
                 .map(|(.., task)| task)
                 .collect();
         }
-        let next = reserve.pending.split_off(
+        let batch = reserve.pending.split_off(
             reserve
                 .pending
                 .len()
                 .saturating_sub(PLACEMENTS_PER_CALL_MAX),
         );
         self.leases.needs_turn |= !reserve.pending.is_empty();
-        for task in next.into_iter().rev() {
+        for task in batch.into_iter().rev() {
             self.lease_entry(master, task, out);
         }
     }
@@ -163,12 +166,12 @@ impl Foreman {
         );
     }
 
-    /// Whether the site has a lease of the attempt's task, or a result of the attempt.
+    /// Returns whether the site has a lease for the attempt's task, or a result for the attempt.
     pub(super) fn is_under_way(&self, attempt: AttemptId) -> bool {
         self.leases.by_task.contains_key(&attempt.key) || self.has_result(attempt)
     }
 
-    /// Whether a result of the attempt is arriving or spooled.
+    /// Returns whether a result for the attempt is being downloaded or is already stored.
     pub(crate) fn has_result(&self, attempt: AttemptId) -> bool {
         self.leases.arrivals.contains(attempt)
             || self.journal.spool().results.contains_key(&attempt)
@@ -206,12 +209,13 @@ impl Foreman {
                 leases.cancel(cache, links, attempt.key);
             }
         }
-        // The master retires only the templates of its own assignments.
+        // Release the scheduler classes here, because the master only retires the templates of
+        // tasks that it assigned itself.
         leases.release_classes(master);
         leases.may_have_stranded = true;
     }
 }
 
-/// How often the contact with a connected master is recorded. After a crash of the foreman, the
-/// reserve expires at most this much too early.
+/// How often the time of last contact with a connected master is journaled. After a foreman crash,
+/// a reserve may expire early by at most this interval.
 const CONTACT_INTERVAL: Span = Span::secs(10 * 60);

@@ -1,5 +1,5 @@
-//! Enforces `--max-fails` while the master is away, by adding the site's own failures to the
-//! master's last count.
+//! Enforces `--max-fails` for a reserve, the tasks that the site may start while their master is
+//! disconnected. The site adds its own failures to the last count that it got from the master.
 
 use muster_proto::outcome::RunResult;
 use muster_proto::task::{FailureLimit, Template};
@@ -10,25 +10,26 @@ use crate::attempts::releases::return_unstarted;
 use crate::{Effect, Foreman, ReserveEvent};
 
 impl Foreman {
-    /// Replaces the site's counts with the master's, which include the failures at all sites.
+    /// Replaces the stored failure counts for `master`, if they have changed.
     pub(super) fn set_failures(
         &mut self,
         master: MasterId,
         counts: Vec<(FailureLimit, u64)>,
         out: &mut Vec<Effect>,
     ) {
-        let known = self.stored_reserves().by_master.get(&master);
-        if known.is_some_and(|reserve| reserve.failures != counts.iter().copied().collect()) {
+        let stored = self.stored_reserves().by_master.get(&master);
+        if stored.is_some_and(|reserve| reserve.failures != counts.iter().copied().collect()) {
             self.record_reserve(master, ReserveEvent::Failures(counts), out);
         }
     }
 
     /// Counts the result of a leased attempt if it is a failure.
     ///
-    /// Only the master retries tasks. While it is away, every failed attempt counts, because a broken
-    /// program would otherwise run through the whole reserve.
-    pub(crate) fn count_failure(&mut self, key: TaskKey, ran: &RunResult, out: &mut Vec<Effect>) {
-        if ran.result.is_ok() || ran.is_interrupted() {
+    /// While the master is connected, a failure that it will retry is not counted. While it is
+    /// disconnected, every failure counts, because nothing is retried and a broken program would
+    /// otherwise use up the whole reserve.
+    pub(crate) fn count_failure(&mut self, key: TaskKey, run_result: &RunResult, out: &mut Vec<Effect>) {
+        if run_result.result.is_ok() || run_result.is_interrupted() {
             return;
         }
         let Some(task) = self.leases.by_task.get(&key).and_then(Lease::assigned) else {
@@ -62,7 +63,7 @@ impl Foreman {
         }
     }
 
-    /// Whether too many tasks of a template's command have failed.
+    /// Returns whether the template's failure limit has been exceeded.
     pub(super) fn exceeds_failure_limit(&self, master: MasterId, template: &Template) -> bool {
         let reserve = self.stored_reserves().by_master.get(&master);
         template

@@ -1,4 +1,5 @@
-//! Reports the state of a reserve to its master after a reconnect.
+//! Tells a reconnected master what happened to its reserve, the tasks that the site was allowed to
+//! start in its absence.
 
 use muster_proto::batch::cut;
 use muster_proto::wire::Inventory;
@@ -9,8 +10,8 @@ use crate::durable::reserves::ReserveEvent;
 use crate::{Effect, Foreman};
 
 impl Foreman {
-    /// Stops the reserves of the masters behind a link, and sends their losses and their unused
-    /// entries. The caller then sends the results and the leases.
+    /// Deactivates the reserves of the masters that are reached through `link`, and reports their
+    /// lost runs and unstarted tasks. The caller then sends the results and the leases.
     pub(crate) fn hand_over_reserves(&mut self, link: LinkId, out: &mut Vec<Effect>) {
         let routes = self
             .links
@@ -36,7 +37,8 @@ impl Foreman {
                 out,
             );
             self.report_losses(link, master, out);
-            // Until the workers have reported after a restart, any entry may turn out to be running.
+            // After a restart, do not report tasks as unstarted until all workers have listed their
+            // attempts, because any of the tasks may turn out to be running.
             if self.awaited.is_none() {
                 for reserved in cut(unused, |_| 0) {
                     out.push(send_after(
@@ -53,13 +55,13 @@ impl Foreman {
     }
 
     fn report_losses(&mut self, link: LinkId, master: MasterId, out: &mut Vec<Effect>) {
-        let own = self
+        let master_losses = self
             .stored_reserves()
             .losses
             .iter()
             .filter(|(attempt, _)| attempt.key.master == master);
         let batches = cut(
-            own.flat_map(|(attempt, losses)| losses.iter().map(|loss| (*attempt, *loss))),
+            master_losses.flat_map(|(attempt, losses)| losses.iter().map(|loss| (*attempt, *loss))),
             |_| 0,
         );
         if !batches.is_empty() {

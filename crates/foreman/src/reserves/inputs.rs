@@ -1,5 +1,6 @@
-//! Downloads the inputs of a reserve while the link is otherwise idle, and gives them up first when
-//! the cache is full.
+//! Prefetches the inputs of a reserve: the tasks, called entries, that the site may start while
+//! their master is disconnected. The files are downloaded while the link is otherwise idle, and are
+//! released first when the cache is full.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use crate::{Effect, Foreman};
 /// The input files of one reserve. Each is `missing` or `pinned`.
 #[derive(Debug, Default)]
 pub(super) struct ReserveInputs {
-    /// The number of entries with each template. A template's files count once.
+    /// The number of entries that use each template. A template's files get one reference in total.
     templates: BTreeMap<TemplateId, u64>,
     /// Each file with its reference count.
     files: BTreeMap<Digest, (QueuedFile, u64)>,
@@ -28,7 +29,7 @@ pub(super) struct ReserveInputs {
     last_number: u64,
     /// No download starts before this time, because one has failed or the cache was full.
     paused_until: Time,
-    /// While the disk stays full, no further files are given up before this time.
+    /// While the master is disconnected, no more files are released before this time.
     kept_until: Time,
 }
 
@@ -43,8 +44,8 @@ struct QueuedFile {
 }
 
 impl Foreman {
-    /// Gives up inputs of reserves if space is short, and otherwise downloads the next inputs. Idle
-    /// files must have been evicted first.
+    /// Releases reserve inputs if space is short, and otherwise downloads the next inputs. The
+    /// caller must evict unused files first.
     pub(crate) fn stage_reserves(&mut self, now: Time, out: &mut Vec<Effect>) {
         if self.reserves.is_empty() {
             return;
@@ -56,11 +57,12 @@ impl Foreman {
         let lacks_space = is_disk_short || self.journal.spool().results.len() >= RESULTS_HELD_MAX;
         self.leases.needs_turn |=
             std::mem::replace(&mut reserves.lacks_space, lacks_space) != lacks_space;
-        let mut checks = Vec::new();
+        let mut check_times = Vec::new();
         for (master, reserve) in &mut reserves.by_master {
             let (inputs, link) = (&mut reserve.inputs, self.links.parents.link_to(*master));
             inputs.note_finished_fetches(now, cache);
-            // Without the master nothing can be fetched again, so only the disk itself is a limit.
+            // While disconnected, ignore the cache limit and release files only if the disk is
+            // short of space, because they could not be fetched again.
             let must_shrink = match link {
                 Some(_) => is_disk_short || cache.is_overfull(),
                 None => is_disk_short && !reserve.is_active && now >= inputs.kept_until,
@@ -74,10 +76,10 @@ impl Foreman {
                 inputs.fetch_next(cache, link, out);
             }
             if !inputs.missing.is_empty() {
-                checks.extend([inputs.paused_until, inputs.kept_until]);
+                check_times.extend([inputs.paused_until, inputs.kept_until]);
             }
         }
-        checks.into_iter().for_each(|at| reserves.check_at(now, at));
+        check_times.into_iter().for_each(|at| reserves.check_at(now, at));
     }
 }
 
@@ -88,7 +90,7 @@ pub(super) fn with_inputs<'a>(
 ) -> impl Iterator<Item = &'a ReserveEntry> {
     let mut by_template = BTreeMap::new();
     entries.into_iter().filter(move |entry| {
-        let has_shared = || {
+        let has_template_files = || {
             entry
                 .template
                 .files()
@@ -96,7 +98,7 @@ pub(super) fn with_inputs<'a>(
         };
         *by_template
             .entry(entry.assigned.template)
-            .or_insert_with(has_shared)
+            .or_insert_with(has_template_files)
             && entry
                 .assigned
                 .body
@@ -110,12 +112,12 @@ impl ReserveInputs {
     pub fn add(&mut self, cache: &mut Cache, task: &Assigned, template: &Template) {
         let entries = self.templates.entry(task.template).or_default();
         *entries += 1;
-        let shared = (*entries == 1)
+        let template_files = (*entries == 1)
             .then_some(template)
             .into_iter()
             .flat_map(Template::files);
-        for file in shared.chain(task.body.files()).map(|input| input.file) {
-            let (_, users) = self.files.entry(file.digest).or_insert_with(|| {
+        for file in template_files.chain(task.body.files()).map(|input| input.file) {
+            let (_, ref_count) = self.files.entry(file.digest).or_insert_with(|| {
                 self.last_number += 1;
                 let queued = QueuedFile {
                     has_failed: false,
@@ -131,7 +133,7 @@ impl ReserveInputs {
                 }
                 (queued, 0)
             });
-            *users += 1;
+            *ref_count += 1;
         }
     }
 
@@ -141,20 +143,20 @@ impl ReserveInputs {
         if entries > 1 {
             self.templates.insert(entry.assigned.template, entries - 1);
         }
-        let shared = (entries == 1)
+        let template_files = (entries == 1)
             .then_some(&*entry.template)
             .into_iter()
             .flat_map(Template::files);
-        for digest in shared
+        for digest in template_files
             .chain(entry.assigned.body.files())
             .map(|input| input.file.digest)
         {
-            let Some((queued, users)) = self.files.get_mut(&digest) else {
+            let Some((queued, ref_count)) = self.files.get_mut(&digest) else {
                 continue;
             };
-            *users -= 1;
-            if *users == 0 {
-                // A download cannot be cancelled, so it keeps its place in `fetching`.
+            *ref_count -= 1;
+            if *ref_count == 0 {
+                // Leave the file in `fetching`, because a download cannot be cancelled.
                 self.missing.remove(queued);
                 if self.pinned.remove(queued) {
                     cache.unpin(digest);
@@ -171,7 +173,7 @@ impl ReserveInputs {
             .for_each(|queued| cache.unpin_as_oldest(queued.file.digest));
     }
 
-    /// Ends the pause that a lost link has caused.
+    /// Lets downloads start again immediately after a reconnect.
     pub fn resume(&mut self) {
         self.paused_until = Time(0);
     }
@@ -203,18 +205,19 @@ impl ReserveInputs {
                 self.fetching.insert(queued);
             } else if !cache.is_stored(digest)
                 && self.pinned.remove(&queued)
-                && let Some((known, _)) = self.files.get_mut(&digest)
+                && let Some((tracked, _)) = self.files.get_mut(&digest)
             {
                 cache.unpin(digest);
-                if std::mem::replace(&mut known.has_failed, true) {
+                if std::mem::replace(&mut tracked.has_failed, true) {
                     self.paused_until = now + PAUSE;
                 }
-                self.missing.insert(*known);
+                self.missing.insert(*tracked);
             }
         }
     }
 
-    /// Unpins the later half of the files. Returns whether there were any.
+    /// Unpins the half of the files that comes last in download order. Returns whether any were
+    /// pinned.
     fn give_up_half(&mut self, now: Time, cache: &mut Cache) -> bool {
         let count = self.pinned.len().div_ceil(2);
         for queued in std::iter::from_fn(|| self.pinned.pop_last()).take(count) {
@@ -226,11 +229,12 @@ impl ReserveInputs {
     }
 }
 
-/// No further download starts while this many bytes are under way. A leased task may have to share
-/// the link with these bytes.
+/// No new download starts while this many bytes are in flight. This bounds how much prefetching can
+/// delay a leased task's inputs.
 const FETCHING_BYTES: u64 = 8 << 20;
 const FETCHING_FILES_MAX: usize = 64;
-/// The pause after a repeated failure, or after the cache was full.
+/// How long downloads pause after a repeated failure, or after the cache was full.
 const PAUSE: Span = Span::secs(60);
-/// The time within which a download that found the disk full is repeated.
+/// The delay between releases of files, long enough for a download that found the disk full to be
+/// retried.
 const FULL_DISK_RETRY: Span = Span::secs(3);

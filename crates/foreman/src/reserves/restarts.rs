@@ -1,8 +1,10 @@
-//! Restarts tasks that lose their worker or are interrupted while their master is away.
+//! Restarts tasks that lose their worker or are interrupted while their master is disconnected.
+//! Such a task is added as an *entry* to the master's reserve, the set of tasks that the site may
+//! start on its own.
 //!
 //! Only the master numbers attempts, so all runs at the site share one attempt number, and the
-//! master gets one result for them. A checkpoint is therefore kept outside the spooled results for
-//! as long as the site continues from it.
+//! master gets one result for them. An interrupted run's checkpoint is therefore stored separately
+//! from the final results for as long as the site may resume from it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use crate::durable::reserves::{ReserveEntry, ReserveEvent, SavedRun};
 use crate::links::parent_links::ParentLinks;
 use crate::{Effect, Foreman, Spool, SpooledResult};
 
-/// Whether the site must find a worker for a lease by itself, instead of returning it.
+/// Returns whether the site must find a worker for a lease itself, instead of giving it back.
 pub(crate) fn is_kept_at_site(
     spool: &Spool,
     parents: &ParentLinks,
@@ -69,8 +71,8 @@ impl Foreman {
             } else if let Some(entry) = self.entry_to_restart(attempt, Some(&lease)) {
                 if let EarlyEnd::Lost(loss) = end {
                     self.restart(key.master, entry, Some(loss), out);
-                } else if let Some(ran) = spooled
-                    && self.continue_interrupted(&SpooledResult { attempt, ran }, entry, out)
+                } else if let Some(run_result) = spooled
+                    && self.continue_interrupted(&SpooledResult { attempt, ran: run_result }, entry, out)
                 {
                     self.journal
                         .record(SpoolEvent::Released(vec![attempt]), out);
@@ -86,7 +88,8 @@ impl Foreman {
             .retain(|(key, _, end)| key.master != master || *end == EarlyEnd::Interrupted);
     }
 
-    /// Continues the interrupted tasks of absent masters. Returns the results to spool.
+    /// Resumes the interrupted tasks whose masters are disconnected. Returns the remaining results,
+    /// for the caller to spool.
     pub(crate) fn settle_reserved(
         &mut self,
         mut results: Vec<SpooledResult>,
@@ -113,24 +116,24 @@ impl Foreman {
     ) {
         for master in self.masters_with_reserve() {
             let attempts = results.iter().map(|result| result.attempt);
-            let own = attempts.filter(|attempt| {
+            let finished = attempts.filter(|attempt| {
                 attempt.key.master == master && self.entry_of(*attempt).is_some()
             });
-            self.remove_entries(master, own.map(|attempt| attempt.key.task).collect(), out);
+            self.remove_entries(master, finished.map(|attempt| attempt.key.task).collect(), out);
         }
     }
 
-    /// Whether a child reports an interruption that the site has already continued from, or that is
-    /// of no use because the attempt was restarted.
+    /// Returns whether a reported interruption is obsolete, because the site has already resumed
+    /// from its checkpoint or has restarted the attempt with at least as much progress.
     pub(crate) fn is_outdated_interruption(
         &self,
         attempt: AttemptId,
         child: muster_sched::ChildId,
-        ran: &RunResult,
+        run_result: &RunResult,
     ) -> bool {
         let stored = self.stored_reserves();
-        if !ran.is_interrupted()
-            || ran.interruption.is_none()
+        if !run_result.is_interrupted()
+            || run_result.interruption.is_none()
             || self.leases.arrivals.contains(attempt)
         {
             return false;
@@ -138,15 +141,16 @@ impl Foreman {
         let saved = stored.saved.get(&attempt).map(|saved| &*saved.ran);
         if self.leases.is_leased(attempt, child) {
             saved.is_some_and(|saved| {
-                saved.worker == ran.worker && saved.checkpoint() == ran.checkpoint()
+                saved.worker == run_result.worker && saved.checkpoint() == run_result.checkpoint()
             })
         } else {
             (stored.has_run(attempt) || self.entry_of(attempt).is_some())
-                && saved_time(ran) <= saved.map_or(Span::ZERO, saved_time)
+                && saved_time(run_result) <= saved.map_or(Span::ZERO, saved_time)
         }
     }
 
-    /// Returns the checkpoints that the site no longer continues from, as results for their masters.
+    /// Returns the checkpoints that the site will no longer resume from, as results for their
+    /// masters.
     pub(crate) fn abandoned_checkpoints(&self) -> Vec<SpooledResult> {
         let saved = self.stored_reserves().saved.iter().filter(|(attempt, _)| {
             self.awaited.is_none()
@@ -169,8 +173,8 @@ impl Foreman {
         mut entry: ReserveEntry,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let (attempt, key, ran) = (result.attempt, result.attempt.key, &result.ran);
-        if !ran.is_interrupted() || ran.interruption.is_none() || !entry.template.checkpoint {
+        let (attempt, key, run_result) = (result.attempt, result.attempt.key, &result.ran);
+        if !run_result.is_interrupted() || run_result.interruption.is_none() || !entry.template.checkpoint {
             return false;
         }
         let previous = entry
@@ -179,34 +183,35 @@ impl Foreman {
             .checkpoint()
             .cloned()
             .unwrap_or_default();
-        let (gained, interval) = (
-            saved_time(ran) - previous.run_time,
+        let (gained_time, interval) = (
+            saved_time(run_result) - previous.run_time,
             entry.template.checkpoint_interval,
         );
-        let is_planned = previous.is_periodic_stop(interval, ran)
-            || gained > Span::ZERO && ran.result == Err(Failure::Exit(EXIT_CODE_RESTART));
+        let is_planned = previous.is_periodic_stop(interval, run_result)
+            || gained_time > Span::ZERO && run_result.result == Err(Failure::Exit(EXIT_CODE_RESTART));
         entry
             .assigned
             .body
             .progress
             .get_or_insert_default()
-            .checkpoint = Some(previous.after_interruption(interval, ran));
-        self.end_finished_lease(attempt, ran, out);
+            .checkpoint = Some(previous.after_interruption(interval, run_result));
+        self.end_finished_lease(attempt, run_result, out);
         self.restart(
             key.master,
             entry,
             (!is_planned).then_some(Loss::Evicted),
             out,
         );
-        let mut unneeded = Some(Arc::clone(ran));
+        let mut superseded_run = Some(Arc::clone(run_result));
         let earlier = self.stored_reserves().saved.get(&attempt);
-        // After a crash, the entry may already have a checkpoint whose own record was lost.
-        if saved_time(ran) > earlier.map_or(Span::ZERO, |earlier| saved_time(&earlier.ran)) {
+        // Compare with the last `Saved` record instead of the entry, because a crash may have kept
+        // the entry's checkpoint but lost that record.
+        if saved_time(run_result) > earlier.map_or(Span::ZERO, |earlier| saved_time(&earlier.ran)) {
             let unreported_time =
-                earlier.map_or(gained, |earlier| earlier.unreported_time + gained);
-            unneeded = earlier.map(|earlier| Arc::clone(&earlier.ran));
+                earlier.map_or(gained_time, |earlier| earlier.unreported_time + gained_time);
+            superseded_run = earlier.map(|earlier| Arc::clone(&earlier.ran));
             let saved = SavedRun {
-                ran: Arc::clone(ran),
+                ran: Arc::clone(run_result),
                 unreported_time,
             };
             self.record_reserve(
@@ -216,9 +221,9 @@ impl Foreman {
             );
         }
 
-        unneeded
+        superseded_run
             .iter()
-            .flat_map(|ran| ran.files())
+            .flat_map(|run_result| run_result.files())
             .for_each(|file| self.cache.unpin(file.digest));
         true
     }
@@ -239,7 +244,8 @@ impl Foreman {
             .for_each(|file| self.cache.unpin(file.digest));
     }
 
-    /// Returns the description of an attempt that the site may run again by itself.
+    /// Returns a reserve entry for the attempt, or `None` if the site may not restart it on its
+    /// own.
     fn entry_to_restart(&self, attempt: AttemptId, lease: Option<&Lease>) -> Option<ReserveEntry> {
         let (AttemptId { key, attempt_no }, parents) = (attempt, &self.links.parents);
         let may_restart = parents.link_to(key.master).is_none()
@@ -250,7 +256,7 @@ impl Foreman {
         if !may_restart {
             return None;
         }
-        let leased = lease.and_then(Lease::assigned).map(|task| ReserveEntry {
+        let entry_from_lease = lease.and_then(Lease::assigned).map(|task| ReserveEntry {
             assigned: Assigned {
                 task: key.task,
                 attempt_no,
@@ -259,7 +265,7 @@ impl Foreman {
             },
             template: Arc::clone(&task.template),
         });
-        self.entry_of(attempt).cloned().or(leased)
+        self.entry_of(attempt).cloned().or(entry_from_lease)
     }
 
     fn entry_of(&self, attempt: AttemptId) -> Option<&ReserveEntry> {
@@ -296,8 +302,8 @@ impl Foreman {
     }
 }
 
-/// Returns the run time that the checkpoint of a run holds, or zero.
-fn saved_time(ran: &RunResult) -> Span {
-    ran.checkpoint()
+/// Returns the run time saved in a run's checkpoint, or zero if it has none.
+fn saved_time(run_result: &RunResult) -> Span {
+    run_result.checkpoint()
         .map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
 }

@@ -1,5 +1,5 @@
 //! Reports the site's activity to parents: a summary after each change, and the list of workers on
-//! request.
+//! request. In a summary, a *load* counts one master's tasks at one site by phase.
 
 use std::collections::BTreeMap;
 
@@ -24,11 +24,11 @@ pub(crate) struct SiteReports {
 }
 
 impl SiteReports {
-    /// Creates the reports of the foreman `own`.
-    pub fn new(own: Peer) -> Self {
+    /// Creates the reporting state for the foreman with this identity.
+    pub fn new(identity: Peer) -> Self {
         Self {
-            site: own.site.clone(),
-            table: ActivityTable::of_foreman(own),
+            site: identity.site.clone(),
+            table: ActivityTable::of_foreman(identity),
             debounce: Debounce::default(),
             sent: BTreeMap::new(),
         }
@@ -39,7 +39,7 @@ impl SiteReports {
         self.debounce.deadline()
     }
 
-    /// Ends a turn: reports the activity if that is due.
+    /// Reports the activity if the debounce timer has expired, and otherwise starts the timer.
     pub fn report_if_due(
         &mut self,
         now: Time,
@@ -54,18 +54,18 @@ impl SiteReports {
         }
     }
 
-    /// Sends each parent a summary with only the loads of its own masters (F6), if the summary has
-    /// changed.
+    /// Sends each parent its summary, if that has changed. A parent sees only its own masters'
+    /// loads (guarantee F6).
     pub fn report(&mut self, leases: &SiteLeases, links: &SiteLinks, out: &mut Vec<Effect>) {
         let sites = self.site_activities(leases, links);
         self.sent.retain(|link, _| links.parents.contains(*link));
         for link in links.parents.links() {
-            let (mut sites, mut room) = (sites.clone(), LOADS_MAX);
+            let (mut sites, mut loads_left) = (sites.clone(), LOADS_MAX);
             for site in &mut sites {
                 site.loads
                     .retain(|(master, _)| links.parents.brings(link, *master));
-                site.loads.truncate(room);
-                room -= site.loads.len();
+                site.loads.truncate(loads_left);
+                loads_left -= site.loads.len();
             }
             if self.sent.get(&link) != Some(&sites) {
                 self.sent.insert(link, sites.clone());
@@ -74,24 +74,24 @@ impl SiteReports {
         }
     }
 
-    /// Returns the phases of all tasks here, and the sites without the names of masters.
+    /// Returns the task count for each phase, and each site's load summed over all masters.
     pub fn summary(&self, leases: &SiteLeases, links: &SiteLinks) -> Box<ActivitySummary> {
         let mut sites = self.site_activities(leases, links);
         for site in &mut sites {
             site.loads = vec![(MasterId(0), site.load())];
         }
         let is_dependent = |lease: &&Lease| matches!(lease.stage, LeaseStage::Waiting { .. });
-        let dependent = leases.by_task.values().filter(is_dependent).count() as u64;
-        let phases = Load::of_sites(&sites).to_phases(leases.by_task.len() as u64, dependent);
+        let dependent_count = leases.by_task.values().filter(is_dependent).count() as u64;
+        let phases = Load::of_sites(&sites).to_phases(leases.by_task.len() as u64, dependent_count);
         Box::new(ActivitySummary { phases, sites })
     }
 
-    /// Returns the activity of this site and the sites below. Costs O(children + leases).
+    /// Returns the activity of this site and its descendants. Costs O(children + leases).
     fn site_activities(&self, leases: &SiteLeases, links: &SiteLinks) -> Vec<SiteActivity> {
         let mut sites = self.table.sites(&links.children, &leases.sched);
-        if let Some(own) = sites.iter_mut().find(|site| site.site == self.site) {
+        if let Some(this_site) = sites.iter_mut().find(|site| site.site == self.site) {
             for (key, _) in leases.by_task.iter().filter(|(_, lease)| is_staging(lease)) {
-                let load = own.load_mut(key.master);
+                let load = this_site.load_mut(key.master);
                 load.staging = load.staging.saturating_add(1);
             }
         }
@@ -108,25 +108,26 @@ impl SiteReports {
         master: Option<MasterId>,
         after: Option<&WorkerKey>,
     ) -> KnownWorkers {
-        let mut known = self.table.workers(now, master, after, &leases.sched);
+        let mut workers = self.table.workers(now, master, after, &leases.sched);
         if after.is_none() {
-            let own = leases
+            let master_leases = leases
                 .by_task
                 .iter()
                 .filter(|(key, _)| Some(key.master) == master);
-            let phases = own
+            let phases = master_leases
                 .filter_map(|(key, lease)| Some((key.task, phase_here(&links.children, lease)?)));
-            known.page.tasks_at_sites = phases.collect();
-            known
+            workers.page.tasks_at_sites = phases.collect();
+            workers
                 .page
                 .tasks_at_sites
                 .sort_unstable_by_key(|(task, _)| *task);
         }
-        known
+        workers
     }
 }
 
-/// Returns the phase of a lease if no worker reports it and it is not queued.
+/// Returns a phase that only the foreman knows: `Unreachable` if the lease's child is disconnected,
+/// or `Staging` while its files are transferred.
 fn phase_here(children: &ChildRegistry, lease: &Lease) -> Option<Phase> {
     if let LeaseStage::Leased { child } = lease.stage {
         children

@@ -1,4 +1,5 @@
-//! Tells the pools of this site, and of sites below, which tasks wait for workers.
+//! Reports demand (the tasks that are waiting for workers) to pools, which start workers as batch
+//! jobs or over ssh. Also reports the pools' capacity and state to the parents.
 
 use muster_proto::LinkId;
 use muster_proto::limits::POOL_NOTES_MAX;
@@ -62,7 +63,7 @@ pub(crate) fn current_demand(
     pools.demand(link, &waiting, &links.children, sched)
 }
 
-/// Returns why the pools of this site and the sites below start no workers.
+/// Returns the reasons why pools at this site or its descendants are not starting workers.
 fn pool_notes(
     pools: &PoolTracker,
     parents: &ParentLinks,
@@ -85,7 +86,7 @@ fn pool_notes(
         .collect()
 }
 
-/// Notes a parent's waiting tasks.
+/// Stores a parent's waiting tasks, and schedules an update if they change the pools' status notes.
 pub(crate) fn set_demand(
     pools: &PoolTracker,
     parents: &mut ParentLinks,
@@ -94,14 +95,14 @@ pub(crate) fn set_demand(
     link: LinkId,
     tasks: Vec<WaitingTasks>,
 ) {
-    let before = pool_notes(pools, parents, policy, foreman_name);
+    let previous_notes = pool_notes(pools, parents, policy, foreman_name);
     parents.set_demand(link, tasks);
-    if pool_notes(pools, parents, policy, foreman_name) != before {
+    if pool_notes(pools, parents, policy, foreman_name) != previous_notes {
         parents.request_update();
     }
 }
 
-/// Tells parents how many workers the pools of this site and the sites below can still start.
+/// Tells the parents how many more workers the pools at this site and its descendants can start.
 pub(crate) fn send_room(pools: &PoolTracker, parents: &ParentLinks, out: &mut Vec<Effect>) {
     let workers = pools.total_room();
     let connected = parents.connected().map(|(_, link)| link);

@@ -1,4 +1,4 @@
-//! Reports the site's status, and passes on requests for the live output of tasks.
+//! Answers status queries, and relays requests for the live output of tasks.
 
 use muster_proto::reason::{NoteKind, Sentence};
 use muster_proto::wire::{
@@ -17,16 +17,16 @@ use crate::{Effect, Foreman};
 /// The capacity of a site, as registered in the catalog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SiteCapacity {
-    /// Connected children: workers and foremen.
+    /// The number of connected workers and child foremen.
     pub children: u32,
     /// The number of one-core tasks that the children can run at once.
     pub slots: u32,
-    /// Masters whose tasks are or were here.
+    /// The number of masters that have sent tasks to this site.
     pub masters: usize,
 }
 
 impl Foreman {
-    /// The capacity of the site. Costs O(connected children).
+    /// Returns the site's capacity. Costs O(connected children).
     pub fn capacity(&self) -> SiteCapacity {
         let mut capacity = SiteCapacity {
             masters: self.links.masters.len(),
@@ -48,36 +48,37 @@ impl Foreman {
                 &self.links.children,
                 TaskKey { master, task },
             ),
-            // Users send these requests only to masters, and a parent may see only the tasks that
-            // it has assigned.
+            // Refuse any other sender. Users must ask the master, and a parent may see only the
+            // tasks that it has assigned.
             Some(_) | None => Err(OutputUnavailable::Unknown),
         };
         self.queries.read_output(link, read, child, out);
     }
 
-    /// Turns an answer into a frame: adds this site's status to that of the sites below.
+    /// Converts an answer to a frame. For a status query, combines this site's status with the
+    /// replies from child sites.
     pub(crate) fn complete_answer(&self, now: Time, link: LinkId, answer: UserAnswer) -> Frame {
         match answer {
-            UserAnswer::Status(below) => self.status(now, link, below).into(),
+            UserAnswer::Status(child_replies) => self.status(now, link, child_replies).into(),
             UserAnswer::Complete(frame) => frame,
         }
     }
 
-    fn status(&self, now: Time, link: LinkId, below: SiteReplies) -> StatusReply {
-        let held = self.journal.spool().results.len() as u64;
+    fn status(&self, now: Time, link: LinkId, child_replies: SiteReplies) -> StatusReply {
+        let spooled_count = self.journal.spool().results.len() as u64;
         let leased = self.leases.sched.counts().leased + self.leases.arrivals.len() as u64;
-        let open = self.leases.by_task.len() as u64;
+        let lease_count = self.leases.by_task.len() as u64;
         let tasks = TaskCounts {
-            submitted: open + held,
-            waiting: open.saturating_sub(leased),
+            submitted: lease_count + spooled_count,
+            waiting: lease_count.saturating_sub(leased),
             leased,
-            accounted: held,
+            accounted: spooled_count,
             delivered: 0,
-            undelivered: held,
+            undelivered: spooled_count,
             attempts: self.leases.counts.leased(),
         };
         let losses = self.leases.counts.losses();
-        // A master must not learn about the programs of another master (F6).
+        // Hide other masters' details from a parent (guarantee F6).
         let is_visible =
             |master| !self.links.parents.contains(link) || self.links.parents.brings(link, master);
         let parents = self
@@ -110,7 +111,7 @@ impl Foreman {
             .chain(host_notes(now, &self.leases.sched, is_visible))
             .chain(activity.and_then(|activity| activity.table.copies_note()))
             .map(Sentence::from)
-            .chain(below.notes);
+            .chain(child_replies.notes);
         StatusReply {
             epoch: 0,
             rss_bytes: 0,
@@ -125,8 +126,8 @@ impl Foreman {
                 .collect(),
             notes: notes.collect(),
             cache: Box::new(self.cache.status()),
-            sites: below.sites,
-            certificates_left: below.certificates_left,
+            sites: child_replies.sites,
+            certificates_left: child_replies.certificates_left,
             protection: self.links.children.protection().into(),
             pools: self.pools.summaries().into(),
             reserves: self.reserve_statuses(is_visible).into(),
@@ -144,22 +145,22 @@ impl Foreman {
         inspect: Inspect,
         out: &mut Vec<Effect>,
     ) {
-        let ask = inspect.ask;
+        let request_id = inspect.ask;
         let (Question::Workers { master, after }, Some(activity)) =
             (inspect.question, &self.activity)
         else {
             let answer = Answer::Unavailable;
-            return out.push(send_now(link, InspectReply { ask, answer }));
+            return out.push(send_now(link, InspectReply { ask: request_id, answer }));
         };
         // A parent may see only the tasks that it has assigned.
         let master = master.filter(|master| self.links.parents.brings(link, *master));
-        let known = activity.known_workers(now, &self.leases, &self.links, master, after.as_ref());
+        let known_workers = activity.known_workers(now, &self.leases, &self.links, master, after.as_ref());
         let question = Question::Workers { master, after };
         self.queries.ask_workers(
             now,
             link,
-            Inspect { ask, question },
-            known,
+            Inspect { ask: request_id, question },
+            known_workers,
             &self.links.children,
             out,
         );

@@ -1,4 +1,5 @@
-//! Adds finished tasks and their submitters to the site's task log.
+//! Builds entries for the site's task log, which records who ran what. Also defines `LocalRequest`,
+//! the foreman-specific requests to the driver.
 
 use muster_proto::logs::site_task::SiteTask;
 use muster_proto::logs::task_record::TaskRecord;
@@ -17,19 +18,19 @@ use crate::{DataRequest, Effect, Spool};
 /// A request that only a foreman's driver handles.
 #[derive(Debug)]
 pub enum LocalRequest {
-    /// Look for data that the site offers.
+    /// Look up a file in the directories that the site exports.
     Data(DataRequest),
-    /// Look for these inputs in the site's own data before a parent is asked.
+    /// Look for these inputs in the site's exported directories before fetching them from a parent.
     DataPaths(Vec<(muster_proto::Digest, muster_proto::RelPath)>),
     /// Write a file to the site's storage.
     Write(Box<crate::WriteRequest>),
-    /// Give up the write with this number, unless it is done.
+    /// Abort the write with this request number, unless it has finished.
     AbortWrite(u64),
     /// Add a task to the site's log. The driver sets the time and the site.
     Log(Box<SiteTask>),
     /// Answer the pools in this process.
     AnswerPools(Box<crate::SiteAnswer>),
-    /// Tell the foreman's own pools that they may have something to do.
+    /// Wake the pools in this process, because demand for workers may have changed.
     WakePools,
 }
 
@@ -38,7 +39,7 @@ pub(crate) fn log_task(
     by_task: &LeaseMap,
     spool: &Spool,
     attempt: AttemptId,
-    ran: &RunResult,
+    run_result: &RunResult,
     out: &mut Vec<Effect>,
 ) {
     let lease = by_task.get(&attempt.key).and_then(Lease::assigned);
@@ -57,22 +58,22 @@ pub(crate) fn log_task(
             .to_owned(),
         project: projects::charged_project(spool, attempt.key.master).to_owned(),
         task: attempt.key.task,
-        host: ran.worker.clone(),
+        host: run_result.worker.clone(),
         command: begin_of(attempt.key.task, &argv),
-        is_done: ran.result.is_ok(),
-        is_interrupted: task.template.checkpoint && ran.is_interrupted(),
-        wall: ran.measured.wall,
-        cpu: ran.measured.cpu,
+        is_done: run_result.result.is_ok(),
+        is_interrupted: task.template.checkpoint && run_result.is_interrupted(),
+        wall: run_result.measured.wall,
+        cpu: run_result.measured.cpu,
         cores_milli: task.template.resources.cores_milli,
-        memory_bytes: ran.measured.rss_bytes_max,
+        memory_bytes: run_result.measured.rss_bytes_max,
         master: Some(attempt.key.master),
         gpus_milli: RunCost::of(&task.template).gpus_milli,
-        is_cancelled: ran.result == Err(Failure::Cancelled),
+        is_cancelled: run_result.result == Err(Failure::Cancelled),
         paid: None,
     }))));
 }
 
-/// Returns the beginning of a command line, as in the records of masters.
+/// Returns a command line, truncated in the same way as in a master's task records.
 pub(crate) fn begin_of(task: TaskId, argv: &Argv) -> Vec<String> {
     TaskRecord::waiting(task, argv).command
 }

@@ -1,4 +1,4 @@
-//! The bytes of each kind of journal record.
+//! Golden-file tests that pin the encoding of each kind of foreman journal record.
 
 use std::sync::Arc;
 
@@ -11,9 +11,10 @@ use muster_testkit::samples::ran_with_measurements;
 
 use crate::harness::{MASTER, attempt_no, digest, file, peer, ran};
 
-/// Returns a record of each kind with the name of its file. A new kind does not compile without a sample.
+/// Returns a sample of each record kind, with the name of its golden file. The exhaustive match
+/// makes a new kind fail to compile until it is added here.
 fn samples() -> Vec<(&'static str, SpoolEvent)> {
-    let next = |event: &SpoolEvent| match event {
+    let next_sample = |event: &SpoolEvent| match event {
         SpoolEvent::Met(..) => Some(spooled()),
         SpoolEvent::Spooled(_) => Some(SpoolEvent::Released(vec![attempt(1, 1), attempt(300, 2)])),
         SpoolEvent::Released(_) => Some(SpoolEvent::Leased(peer(Role::Worker, "w1"))),
@@ -32,7 +33,7 @@ fn samples() -> Vec<(&'static str, SpoolEvent)> {
         }
         SpoolEvent::Used(_) | SpoolEvent::Reserve(..) => None,
     };
-    let met = SpoolEvent::Met(MASTER, peer(Role::Master, "m1"));
+    let first_sample = SpoolEvent::Met(MASTER, peer(Role::Master, "m1"));
     let names = [
         "1-met.1",
         "2-spooled.1",
@@ -47,7 +48,7 @@ fn samples() -> Vec<(&'static str, SpoolEvent)> {
     ];
     names
         .into_iter()
-        .zip(std::iter::successors(Some(met), next))
+        .zip(std::iter::successors(Some(first_sample), next_sample))
         .collect()
 }
 
@@ -114,17 +115,17 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         attempt_no: attempt_no(1, 1),
     };
     let ran = ran(Err(failure), &[]);
-    let mut all = samples();
-    all.extend(reserve_samples());
-    all.push((
+    let mut records = samples();
+    records.extend(reserve_samples());
+    records.push((
         "2-spooled.6",
         SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }]),
     ));
     let measured = ran_with_measurements();
     let ran = measured;
-    all.push((
+    records.push((
         "2-spooled.7",
         SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }]),
     ));
-    assert_records(env!("CARGO_MANIFEST_DIR"), all, 9);
+    assert_records(env!("CARGO_MANIFEST_DIR"), records, 9);
 }

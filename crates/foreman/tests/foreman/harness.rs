@@ -34,7 +34,7 @@ pub struct Harness {
     pub fetches: Vec<(LinkId, Digest)>,
     /// The most recently requested urgency of each file.
     pub urgencies: BTreeMap<Digest, Urgency>,
-    /// The template of the tasks that are assigned.
+    /// The template that `assign` uses.
     pub template: Template,
     pub forgotten: Vec<Digest>,
     pub closed: Vec<(LinkId, CloseCode)>,
@@ -77,14 +77,15 @@ impl Harness {
         }
     }
 
-    /// Restarts the process after its spool was written.
+    /// Simulates a restart from the journal, and checks that replay and compaction preserve the
+    /// state.
     pub fn restart(self) -> Harness {
-        let written = |event: &SpoolEvent| {
+        let round_trip = |event: &SpoolEvent| {
             let mut bytes = Vec::new();
             event.encode(&mut bytes);
             SpoolEvent::decode(&bytes).expect("its own record")
         };
-        let harness = Harness::on(self.now, self.journal.iter().map(&written).collect());
+        let harness = Harness::on(self.now, self.journal.iter().map(&round_trip).collect());
         let mut spool = muster_foreman::Spool::default();
         harness.journal.iter().for_each(|event| spool.apply(event));
         assert_eq!(
@@ -94,7 +95,7 @@ impl Harness {
         );
         let mut compacted = muster_foreman::Spool::default();
         let records = spool.to_records();
-        let records = records.iter().map(written);
+        let records = records.iter().map(round_trip);
         records.for_each(|event| compacted.apply(&event));
         assert_eq!(compacted, spool, "a compaction loses nothing");
         harness
@@ -141,7 +142,7 @@ impl Harness {
         }
     }
 
-    /// Ends the turn, and any turns that follow immediately or when delayed results are due.
+    /// Ticks until no deadline is due, skipping the clock past any result batching delay.
     pub fn tick(&mut self) {
         for _ in 0..1_000 {
             self.input(Input::Tick);
@@ -167,17 +168,17 @@ impl Harness {
 
     /// Takes the frames that were sent on a link, each with the record that has to be durable first.
     pub fn take_gated_frames(&mut self, link: LinkId) -> Vec<(Frame, Lsn)> {
-        let (here, rest) = std::mem::take(&mut self.sent)
+        let (on_link, rest) = std::mem::take(&mut self.sent)
             .into_iter()
             .partition(|(to, ..)| *to == link);
         self.sent = rest;
-        let here: Vec<(LinkId, Frame, Gate)> = here;
-        let behind = |gate| match gate {
+        let on_link: Vec<(LinkId, Frame, Gate)> = on_link;
+        let gate_lsn = |gate| match gate {
             Gate::Now => Lsn(0),
             Gate::Durable(lsn) => lsn,
         };
-        here.into_iter()
-            .map(|(_, frame, gate)| (frame, behind(gate)))
+        on_link.into_iter()
+            .map(|(_, frame, gate)| (frame, gate_lsn(gate)))
             .collect()
     }
 
@@ -195,12 +196,12 @@ impl Harness {
         });
     }
 
-    pub fn connect(&mut self, who: &Peer, relation: Relation) -> LinkId {
+    pub fn connect(&mut self, identity: &Peer, relation: Relation) -> LinkId {
         self.links += 1;
         let link = LinkId(self.links);
         self.input(Input::LinkUp {
             link,
-            peer: who.clone(),
+            peer: identity.clone(),
             relation,
         });
         link
@@ -219,7 +220,7 @@ impl Harness {
         link
     }
 
-    /// Sends a worker's settled inventory.
+    /// Sends a worker's final inventory: the list of all attempts that it holds.
     pub fn list_held(&mut self, link: LinkId, held: &[TaskAttempt]) {
         self.send_inventory(link, held, true);
     }
@@ -233,28 +234,29 @@ impl Harness {
         self.tick();
     }
 
-    /// Assigns tasks of a master's only template, each with these input files.
+    /// Assigns attempts that use `self.template`, each with the sample inputs `files`.
     pub fn assign(
         &mut self,
         link: LinkId,
         master: MasterId,
         epoch: u32,
-        tried: &[TaskAttempt],
+        attempts: &[TaskAttempt],
         files: &[u8],
     ) {
         let body = TaskBody {
             inputs: files.iter().map(|n| input(*n)).collect(),
             ..TaskBody::default()
         };
-        // Templates with other priorities have other numbers.
-        let number = TemplateId(1_u32.wrapping_add_signed(self.template.policy.priority));
+        // Derive the id from the priority, so that templates with different priorities get
+        // different ids.
+        let template_id = TemplateId(1_u32.wrapping_add_signed(self.template.policy.priority));
         let task = |(task, attempt_no): &TaskAttempt| Assigned {
             task: *task,
             attempt_no: *attempt_no,
-            template: number,
+            template: template_id,
             body: body.clone(),
         };
-        let tasks = tried.iter().map(task).collect();
+        let tasks = attempts.iter().map(task).collect();
         let template = Arc::new(self.template.clone());
         self.receive(
             link,
@@ -263,7 +265,7 @@ impl Harness {
                 usage_elsewhere: Vec::new(),
                 master,
                 epoch: Epoch(epoch),
-                templates: vec![(number, template)],
+                templates: vec![(template_id, template)],
                 tasks,
             },
         );
@@ -281,7 +283,7 @@ impl Harness {
         self.tick();
     }
 
-    /// Takes the attempts that the frames on a link name.
+    /// Takes the frames sent on a link, and summarizes the attempts that they mention.
     pub fn take_summary(&mut self, link: LinkId) -> FrameSummary {
         summarize(&self.take_frames(link))
     }
@@ -320,7 +322,7 @@ impl Harness {
         self.tick();
     }
 
-    /// Notes that a large file has begun to arrive.
+    /// Tells the foreman that a large file has begun to arrive.
     pub fn start_streaming(&mut self, file: u8) {
         self.input(Input::Arriving {
             digest: digest(file),

@@ -1,5 +1,5 @@
-//! If a worker's host cannot run tasks, other workers of the site run them, and no task uses up a
-//! retry.
+//! Tests for faulty workers. If a worker's host cannot run tasks, other workers of the site run
+//! them, and no task uses up a retry.
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::machine::Relation;
@@ -13,8 +13,8 @@ use crate::harness::{Harness, MASTER, first, peer, summarize};
 fn offered(frames: &[Frame]) -> Option<u32> {
     let cores = |offer: &Offer| {
         let shapes = offer.shapes.iter();
-        let milli: u32 = shapes.map(|(shape, count)| shape.cores_milli * count).sum();
-        milli / 1_000
+        let millicores: u32 = shapes.map(|(shape, count)| shape.cores_milli * count).sum();
+        millicores / 1_000
     };
     let mut offers = frames.iter().rev();
     offers.find_map(|frame| match frame {
@@ -27,22 +27,22 @@ fn offered(frames: &[Frame]) -> Option<u32> {
 fn task_lost_by_a_faulty_worker_runs_on_another_worker() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
-    let hurt = harness.add_worker("w1", 1);
-    let good = harness.add_worker("w2", 1);
+    let faulty = harness.add_worker("w1", 1);
+    let healthy = harness.add_worker("w2", 1);
     harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
     harness.tick();
-    assert_eq!(summarize(&harness.take_frames(hurt)).assigned, [first(1)]);
-    assert_eq!(summarize(&harness.take_frames(good)).assigned, [first(2)]);
+    assert_eq!(summarize(&harness.take_frames(faulty)).assigned, [first(1)]);
+    assert_eq!(summarize(&harness.take_frames(healthy)).assigned, [first(2)]);
     harness.take_frames(master);
-    harness.lose(hurt, first(1), Loss::HostFault);
-    let said = harness.take_frames(master);
-    assert_eq!(summarize(&said).lost, [], "the master need not know");
-    assert_eq!(offered(&said), Some(1), "the hurt worker is not offered");
-    harness.finish(good, first(2), &[]);
-    assert_eq!(summarize(&harness.take_frames(good)).assigned, [first(1)]);
+    harness.lose(faulty, first(1), Loss::HostFault);
+    let frames = harness.take_frames(master);
+    assert_eq!(summarize(&frames).lost, [], "the master need not know");
+    assert_eq!(offered(&frames), Some(1), "the hurt worker is not offered");
+    harness.finish(healthy, first(2), &[]);
+    assert_eq!(summarize(&harness.take_frames(healthy)).assigned, [first(1)]);
     harness.advance(Span::secs(1));
     assert_eq!(offered(&harness.take_frames(master)), Some(2));
-    assert_eq!(summarize(&harness.take_frames(hurt)).assigned, []);
+    assert_eq!(summarize(&harness.take_frames(faulty)).assigned, []);
 }
 
 #[test]
@@ -50,23 +50,23 @@ fn a_site_without_another_worker_returns_its_tasks() {
     for loss in [Loss::HostFault, Loss::DiskFull] {
         let mut harness = Harness::new();
         let master = harness.connect_parent("m1");
-        let hurt = harness.add_worker("w1", 1);
+        let faulty = harness.add_worker("w1", 1);
         harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
         harness.tick();
         harness.take_frames(master);
-        harness.lose(hurt, first(1), loss);
-        let said = harness.take_frames(master);
+        harness.lose(faulty, first(1), loss);
+        let frames = harness.take_frames(master);
         assert_eq!(
-            summarize(&said).lost,
+            summarize(&frames).lost,
             [(first(1), loss), (first(2), Loss::Evicted)]
         );
-        assert_eq!(offered(&said), Some(0));
+        assert_eq!(offered(&frames), Some(0));
         let user = harness.connect(&peer(Role::User, "u1"), Relation::User);
         harness.receive(user, Status {});
         harness.tick();
-        let said = harness.take_frames(user);
-        let Some(Frame::StatusReply(status)) = said.last() else {
-            panic!("{said:?}")
+        let frames = harness.take_frames(user);
+        let Some(Frame::StatusReply(status)) = frames.last() else {
+            panic!("{frames:?}")
         };
         let note = String::from_iter(status.notes.iter().map(ToString::to_string));
         assert!(note.contains("w1 gets its next task in 1"), "{note}");

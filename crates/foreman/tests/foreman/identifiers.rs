@@ -1,4 +1,5 @@
-//! Masters that use a template number again, or take over from each other (M11).
+//! Tests that a template id or an epoch never gets a second meaning, even if a master reuses an id
+//! or one master process takes over from another (guarantee M11).
 
 use std::sync::Arc;
 
@@ -16,15 +17,15 @@ fn workers_get_a_template_again_whose_number_an_older_master_has_reused() {
     let mut harness = Harness::new();
     let (parent, worker) = (harness.connect_parent("m"), harness.add_worker("w1", 1));
     for (epoch, category, tasks) in [(1, "first", 1..=2), (2, "second", 3..=3)] {
-        let (number, category) = (TemplateId(u32::MAX), category.to_owned());
+        let (template_id, category) = (TemplateId(u32::MAX), category.to_owned());
         let tasks = tasks.map(|task| Assigned {
             task: TaskId(task),
             attempt_no: attempt_no(epoch, 1),
-            template: number,
+            template: template_id,
             body: TaskBody::default(),
         });
         let templates = vec![(
-            number,
+            template_id,
             Arc::new(Template {
                 category,
                 ..template()
@@ -44,17 +45,17 @@ fn workers_get_a_template_again_whose_number_an_older_master_has_reused() {
         harness.tick();
     }
     harness.finish(worker, first(1), &[]);
-    let (mut known, mut runs) = (String::new(), Vec::new());
+    let (mut current_category, mut runs) = (String::new(), Vec::new());
     for frame in harness.take_frames(worker) {
         if let Frame::Assign(assign) = frame {
             if let Some((_, template)) = assign.templates.last() {
-                known.clone_from(&template.category);
+                current_category.clone_from(&template.category);
             }
             runs.extend(
                 assign
                     .tasks
                     .iter()
-                    .map(|assigned| format!("{} {known}", assigned.task)),
+                    .map(|assigned| format!("{} {current_category}", assigned.task)),
             );
         }
     }

@@ -1,4 +1,5 @@
-//! Leases that wait at the site for the results of others.
+//! Tests for leases ahead: tasks that are leased to the site before their predecessors have
+//! finished, and wait there for their results. `first(n)` is the first attempt at task `n`.
 
 use std::sync::Arc;
 
@@ -51,7 +52,8 @@ fn lease_ahead(harness: &mut Harness, master: LinkId, tasks: &[u64]) {
     harness.tick();
 }
 
-/// A site whose worker runs task 1. Tasks 2 and 3 follow it.
+/// Returns a site with the chain 1 → 2 → 3 in which task 1 is running, and the links to its master
+/// and its worker.
 fn site_with_chain() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
@@ -93,22 +95,22 @@ fn a_successor_starts_without_the_master_when_the_result_before_it_is_durable() 
 
 #[test]
 fn a_successor_goes_to_the_worker_that_has_made_its_input() {
-    for maker in 0..3 {
+    for producer in 0..3 {
         let mut harness = Harness::new();
         let master = harness.connect_parent("m1");
         let workers = ["w1", "w2", "w3"].map(|name| harness.add_worker(name, 1));
         harness.assign(master, MASTER, 1, &[1, 3, 5].map(first), &[]);
         let held = workers.map(|worker| harness.take_summary(worker).assigned[0]);
-        let next = held[maker].0.0 + 1;
-        lease_ahead(&mut harness, master, &[next]);
-        for other in (0..3).filter(|index| *index != maker) {
+        let successor_id = held[producer].0.0 + 1;
+        lease_ahead(&mut harness, master, &[successor_id]);
+        for other in (0..3).filter(|index| *index != producer) {
             harness.finish(workers[other], held[other], &[]);
         }
 
-        harness.finish(workers[maker], held[maker], &[9]);
-        harness.finish_fetch(workers[maker], 9, FetchResult::Stored);
+        harness.finish(workers[producer], held[producer], &[9]);
+        harness.finish_fetch(workers[producer], 9, FetchResult::Stored);
 
-        assert_eq!(harness.take_summary(workers[maker]).assigned, [first(next)]);
+        assert_eq!(harness.take_summary(workers[producer]).assigned, [first(successor_id)]);
     }
 }
 
@@ -176,24 +178,24 @@ fn a_recalled_or_cancelled_lease_never_starts() {
 fn a_foreman_below_gets_the_successors_of_its_tasks() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
-    let below = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
-    harness.receive(below, offer(1));
-    harness.list_held(below, &[]);
+    let child_foreman = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
+    harness.receive(child_foreman, offer(1));
+    harness.list_held(child_foreman, &[]);
     harness.assign(master, MASTER, 1, &[first(1)], &[]);
 
     lease_ahead(&mut harness, master, &[2, 3]);
 
-    assert_eq!(harness.take_summary(below).assigned, [1, 2, 3].map(first));
-    harness.finish(below, first(1), &[9]);
-    harness.finish_fetch(below, 9, FetchResult::Stored);
-    assert_eq!(harness.take_summary(below).assigned, [], "it has them");
+    assert_eq!(harness.take_summary(child_foreman).assigned, [1, 2, 3].map(first));
+    harness.finish(child_foreman, first(1), &[9]);
+    harness.finish_fetch(child_foreman, 9, FetchResult::Stored);
+    assert_eq!(harness.take_summary(child_foreman).assigned, [], "it has them");
 }
 
 #[test]
 fn a_site_with_a_worker_of_an_earlier_release_takes_no_leases_ahead() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
-    let takes_them = |harness: &mut Harness| {
+    let offers_leases_ahead = |harness: &mut Harness| {
         let mut frames = harness.take_frames(master).into_iter().rev();
         let offered = frames.find_map(|frame| match frame {
             Frame::Offer(offer) => Some(offer.capabilities),
@@ -202,14 +204,14 @@ fn a_site_with_a_worker_of_an_earlier_release_takes_no_leases_ahead() {
         offered.is_some_and(|capabilities| capabilities.contains(Capabilities::LEASES_AHEAD))
     };
     harness.add_worker("w1", 1);
-    assert!(takes_them(&mut harness));
+    assert!(offers_leases_ahead(&mut harness));
 
-    let earlier = harness.connect(&peer(Role::Worker, "w2"), Relation::Child);
-    let mut its_offer = offer(1);
-    its_offer.capabilities = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
-    harness.receive(earlier, its_offer);
-    harness.list_held(earlier, &[]);
+    let old_worker = harness.connect(&peer(Role::Worker, "w2"), Relation::Child);
+    let mut old_offer = offer(1);
+    old_offer.capabilities = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
+    harness.receive(old_worker, old_offer);
+    harness.list_held(old_worker, &[]);
     harness.tick();
 
-    assert!(!takes_them(&mut harness));
+    assert!(!offers_leases_ahead(&mut harness));
 }

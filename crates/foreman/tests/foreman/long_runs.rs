@@ -1,5 +1,5 @@
-//! Long attempts save a checkpoint before they move, and are not killed in favour of a copy that
-//! has made less progress.
+//! Tests that a long attempt is vacated (asked to save a checkpoint and stop) before it moves, and
+//! is not killed in favour of an attempt that has made less progress.
 
 use muster_foreman::SiteState;
 use muster_proto::limits::WORKER_GRACE;
@@ -63,9 +63,9 @@ fn a_new_attempt_replaces_only_a_short_run_and_the_master_learns_which_has_ended
 
         harness.assign(master, MASTER, 1, &[second], &[]);
 
-        let told = harness.take_summary(master);
-        assert_eq!(told.lost, [(ended, Loss::Evicted)]);
-        assert_eq!(told.held == [first(1)], ended == second);
+        let master_frames = harness.take_summary(master);
+        assert_eq!(master_frames.lost, [(ended, Loss::Evicted)]);
+        assert_eq!(master_frames.held == [first(1)], ended == second);
         assert_eq!(
             harness.take_summary(worker).cancelled.is_empty(),
             ended == second
@@ -73,7 +73,8 @@ fn a_new_attempt_replaces_only_a_short_run_and_the_master_learns_which_has_ended
     }
 }
 
-/// Returns a foreman whose worker runs a task with checkpoints, its master and that worker.
+/// Returns a foreman whose worker runs a checkpointing task, and the links to its master and that
+/// worker.
 fn with_run() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     harness.template.checkpoint = true;

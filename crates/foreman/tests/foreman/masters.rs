@@ -1,4 +1,5 @@
-//! A foreman with two masters, and foremen as parents and children of foremen.
+//! Tests that two masters that share a foreman are isolated from each other, and that foremen can
+//! be nested. `first(n)` is the first attempt at task `n`.
 
 use muster_proto::machine::{FetchResult, Relation};
 use muster_proto::outcome::{AttemptEnd, Loss};
@@ -15,45 +16,45 @@ use crate::harness::{
 #[test]
 fn each_master_learns_of_its_own_tasks_only() {
     let mut harness = Harness::new();
-    let (one, two) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
+    let (master_a, master_b) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
     let worker = harness.add_worker("w1", 2);
-    harness.assign(one, MASTER, 1, &[first(1)], &[]);
-    harness.assign(two, OTHER, 1, &[first(1)], &[]);
+    harness.assign(master_a, MASTER, 1, &[first(1)], &[]);
+    harness.assign(master_b, OTHER, 1, &[first(1)], &[]);
     assert_eq!(
         summarize(&harness.take_frames(worker)).assigned,
         [first(1), first(1)]
     );
     harness.finish(worker, first(1), &[]);
-    assert_eq!(summarize(&harness.take_frames(one)).ran, [first(1)]);
-    assert_eq!(summarize(&harness.take_frames(two)).ran, []);
-    for (link, name) in [(one, "m1"), (two, "m2")] {
+    assert_eq!(summarize(&harness.take_frames(master_a)).ran, [first(1)]);
+    assert_eq!(summarize(&harness.take_frames(master_b)).ran, []);
+    for (link, name) in [(master_a, "m1"), (master_b, "m2")] {
         harness.disconnect(link);
         let link = harness.connect_parent(name);
-        let said = summarize(&harness.take_frames(link));
+        let summary = summarize(&harness.take_frames(link));
         let (ran, held) = if name == "m1" {
             (vec![first(1)], vec![])
         } else {
             (vec![], vec![first(1)])
         };
-        assert_eq!((said.ran, said.held), (ran, held), "{name}");
+        assert_eq!((summary.ran, summary.held), (ran, held), "{name}");
     }
 }
 
 #[test]
 fn an_input_of_two_masters_comes_from_the_other_when_one_leaves() {
     let mut harness = Harness::new();
-    let (one, two) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
+    let (master_a, master_b) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
     let worker = harness.add_worker("w1", 2);
-    harness.assign(one, MASTER, 1, &[first(1)], &[9]);
-    harness.assign(two, OTHER, 1, &[first(1)], &[9]);
+    harness.assign(master_a, MASTER, 1, &[first(1)], &[9]);
+    harness.assign(master_b, OTHER, 1, &[first(1)], &[9]);
     assert_eq!(
         harness.fetches,
-        [(one, digest(9))],
+        [(master_a, digest(9))],
         "one brings it for both"
     );
-    harness.disconnect(one);
-    assert_eq!(harness.fetches[1..], [(two, digest(9))]);
-    harness.finish_fetch(two, 9, FetchResult::Stored);
+    harness.disconnect(master_a);
+    assert_eq!(harness.fetches[1..], [(master_b, digest(9))]);
+    harness.finish_fetch(master_b, 9, FetchResult::Stored);
     assert_eq!(
         summarize(&harness.take_frames(worker)).assigned,
         [first(1), first(1)]
@@ -63,13 +64,13 @@ fn an_input_of_two_masters_comes_from_the_other_when_one_leaves() {
 #[test]
 fn a_master_cannot_change_the_tasks_of_another() {
     let mut harness = Harness::new();
-    let (one, two) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
+    let (master_a, master_b) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
     let worker = harness.add_worker("w1", 2);
-    harness.assign(one, MASTER, 1, &[first(1), first(2)], &[]);
+    harness.assign(master_a, MASTER, 1, &[first(1), first(2)], &[]);
     harness.finish(worker, first(1), &[]);
     harness.take_frames(worker);
-    harness.acknowledge(two, MASTER, &[first(1)]);
-    harness.cancel(two, MASTER, &[first(1), first(2)]);
+    harness.acknowledge(master_b, MASTER, &[first(1)]);
+    harness.cancel(master_b, MASTER, &[first(1), first(2)]);
     assert_eq!(
         harness.foreman.spool().results.len(),
         1,
@@ -80,36 +81,36 @@ fn a_master_cannot_change_the_tasks_of_another() {
         [],
         "and the task that runs goes on"
     );
-    harness.acknowledge(one, MASTER, &[first(1)]);
+    harness.acknowledge(master_a, MASTER, &[first(1)]);
     assert_eq!(harness.foreman.spool().results.len(), 0);
 }
 
 #[test]
 fn a_master_reads_the_live_output_of_its_own_tasks_only() {
     let mut harness = Harness::new();
-    let (one, two) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
+    let (master_a, master_b) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
     let worker = harness.add_worker("w1", 2);
-    harness.assign(one, MASTER, 1, &[first(1)], &[]);
-    for link in [one, two, worker] {
+    harness.assign(master_a, MASTER, 1, &[first(1)], &[]);
+    for link in [master_a, master_b, worker] {
         harness.take_frames(link);
     }
-    let peek = |ask, master| ReadOutput {
+    let read_request = |ask, master| ReadOutput {
         ask,
         master,
         task: TaskId(1),
         source: OutputSource::Stdout,
         from: 0,
     };
-    let peeked = |ask, seen| [Frame::from(ReadOutputReply { ask, seen })];
+    let read_reply = |ask, seen| [Frame::from(ReadOutputReply { ask, seen })];
     for master in [Some(MASTER), Some(OTHER), None] {
-        harness.receive(two, peek(7, master));
+        harness.receive(master_b, read_request(7, master));
         assert_eq!(
-            harness.take_frames(two),
-            peeked(7, Err(OutputUnavailable::Unknown))
+            harness.take_frames(master_b),
+            read_reply(7, Err(OutputUnavailable::Unknown))
         );
     }
-    harness.receive(one, peek(7, Some(MASTER)));
-    let Some(Frame::ReadOutput(passed)) = harness.take_frames(worker).pop() else {
+    harness.receive(master_a, read_request(7, Some(MASTER)));
+    let Some(Frame::ReadOutput(forwarded)) = harness.take_frames(worker).pop() else {
         panic!("the worker is not asked")
     };
     let chunk = OutputChunk {
@@ -117,7 +118,7 @@ fn a_master_reads_the_live_output_of_its_own_tasks_only() {
         at: 0,
         bytes: b"step 1".to_vec(),
     };
-    let ReadOutput { ask, .. } = passed;
+    let ReadOutput { ask, .. } = forwarded;
     let seen = Ok(chunk);
     harness.receive(
         worker,
@@ -126,14 +127,14 @@ fn a_master_reads_the_live_output_of_its_own_tasks_only() {
             seen: seen.clone(),
         },
     );
-    assert_eq!(harness.take_frames(one), peeked(7, seen));
-    assert_eq!(harness.take_frames(two), []);
+    assert_eq!(harness.take_frames(master_a), read_reply(7, seen));
+    assert_eq!(harness.take_frames(master_b), []);
 
-    harness.receive(one, peek(8, Some(MASTER)));
+    harness.receive(master_a, read_request(8, Some(MASTER)));
     harness.disconnect(worker);
     assert_eq!(
-        harness.take_frames(one).pop(),
-        peeked(8, Err(OutputUnavailable::Waiting))
+        harness.take_frames(master_a).pop(),
+        read_reply(8, Err(OutputUnavailable::Waiting))
             .into_iter()
             .next()
     );
@@ -146,11 +147,11 @@ fn a_child_foreman_cannot_assign_tasks() {
     let worker = harness.add_worker("w1", 1);
     harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.finish(worker, first(1), &[]);
-    let below = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
-    harness.acknowledge(below, MASTER, &[first(1)]);
+    let child = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
+    harness.acknowledge(child, MASTER, &[first(1)]);
     assert_eq!(harness.foreman.spool().results.len(), 1);
     harness.receive(
-        below,
+        child,
         Assign {
             scarce: Vec::new(),
             usage_elsewhere: Vec::new(),
@@ -160,21 +161,21 @@ fn a_child_foreman_cannot_assign_tasks() {
             tasks: Vec::new(),
         },
     );
-    harness.cancel(below, MASTER, &[first(1)]);
+    harness.cancel(child, MASTER, &[first(1)]);
     assert_eq!(
         harness.closed,
-        [(below, CloseCode::WrongRole), (below, CloseCode::WrongRole)]
+        [(child, CloseCode::WrongRole), (child, CloseCode::WrongRole)]
     );
 }
 
 #[test]
 fn a_foreman_can_be_the_parent_of_a_foreman() {
     let mut harness = Harness::new();
-    let above = harness.connect(&peer(Role::Foreman, "f0"), Relation::Parent);
-    let below = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
+    let parent = harness.connect(&peer(Role::Foreman, "f0"), Relation::Parent);
+    let child = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
     let shapes = vec![(muster_proto::Resources::cores(8), 10)];
     harness.receive(
-        below,
+        child,
         muster_proto::wire::Offer {
             host: "f2".to_owned(),
             shapes: shapes.clone(),
@@ -190,24 +191,24 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
             reserve: None,
         },
     );
-    harness.list_held(below, &[]);
+    harness.list_held(child, &[]);
     harness.tick();
-    harness.assign(above, MASTER, 3, &[(TaskId(1), attempt_no(3, 1))], &[]);
+    harness.assign(parent, MASTER, 3, &[(TaskId(1), attempt_no(3, 1))], &[]);
     assert_eq!(
-        summarize(&harness.take_frames(below)).assigned,
+        summarize(&harness.take_frames(child)).assigned,
         [(TaskId(1), attempt_no(3, 1))],
         "with the master's own numbers"
     );
-    harness.finish(below, (TaskId(1), attempt_no(3, 1)), &[]);
+    harness.finish(child, (TaskId(1), attempt_no(3, 1)), &[]);
     assert_eq!(
-        summarize(&harness.take_frames(above)).ran,
+        summarize(&harness.take_frames(parent)).ran,
         [(TaskId(1), attempt_no(3, 1))]
     );
     assert_eq!(
-        summarize(&harness.take_frames(below)).acked,
+        summarize(&harness.take_frames(child)).acked,
         [(TaskId(1), attempt_no(3, 1))]
     );
-    harness.acknowledge(above, MASTER, &[(TaskId(1), attempt_no(3, 1))]);
+    harness.acknowledge(parent, MASTER, &[(TaskId(1), attempt_no(3, 1))]);
     assert!(harness.foreman.is_idle());
 }
 
@@ -219,13 +220,13 @@ fn reports_about_the_lease_of_another_child_change_nothing() {
     harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.take_frames(worker);
     harness.take_frames(master);
-    let liar = harness.add_worker("w2", 1);
+    let other_worker = harness.add_worker("w2", 1);
     let started = Started {
         master: MASTER,
         attempts: vec![first(1)],
     };
-    harness.receive(liar, started);
-    harness.receive(liar, reports(first(1), AttemptEnd::Lost(Loss::Evicted)));
+    harness.receive(other_worker, started);
+    harness.receive(other_worker, reports(first(1), AttemptEnd::Lost(Loss::Evicted)));
     harness.tick();
     assert_eq!(summarize(&harness.take_frames(master)).lost, []);
     harness.finish(worker, first(1), &[]);

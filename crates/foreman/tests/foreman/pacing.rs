@@ -1,4 +1,5 @@
-//! With `--delay` the master permits each start, and learns when it has happened.
+//! Tests for tasks submitted with `--delay`. The master must permit each start, including that of a
+//! speculative (duplicate) run, and waits for the foreman to report it.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Frame, Speculate, Started};
@@ -53,7 +54,8 @@ fn a_started_task_that_a_child_refuses_later_goes_back_to_the_master() {
     );
 }
 
-/// Returns a foreman whose worker has started a task with `--delay`, its master and that worker.
+/// Returns a foreman whose worker has started a `--delay` task, and the links to its master and
+/// that worker.
 fn with_started() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     (

@@ -1,4 +1,5 @@
-//! A foreman knows the projects of its tasks, also below another foreman.
+//! Tests how a foreman tracks the projects of its tasks, including through a parent foreman. A
+//! project is *replaced* when its owner recreates it under the same name.
 
 use std::sync::Arc;
 
@@ -16,27 +17,27 @@ const NEW_MASTER: MasterId = MasterId(MASTER.0 + 1);
 fn a_replaced_project_yields_only_the_slots_that_are_needed_and_its_results_stay() {
     let (mut harness, worker) = with_earlier_project();
 
-    let new = connect_project(&mut harness, NEW_MASTER, "ada");
+    let new_link = connect_project(&mut harness, NEW_MASTER, "ada");
     assert_eq!(harness.take_summary(worker).cancelled, []);
-    harness.assign(new, NEW_MASTER, 1, &[first(9)], &[]);
+    harness.assign(new_link, NEW_MASTER, 1, &[first(9)], &[]);
 
-    let told = harness.take_summary(worker);
+    let worker_frames = harness.take_summary(worker);
     assert_eq!(
-        (told.cancelled, told.assigned),
+        (worker_frames.cancelled, worker_frames.assigned),
         (vec![first(3)], vec![first(9)])
     );
-    harness.disconnect(new);
-    let old = connect_project(&mut harness, MASTER, "ada");
-    harness.assign(old, MASTER, 1, &[], &[]);
-    assert_eq!(harness.take_summary(old).ran, [first(1)]);
+    harness.disconnect(new_link);
+    let old_link = connect_project(&mut harness, MASTER, "ada");
+    harness.assign(old_link, MASTER, 1, &[], &[]);
+    assert_eq!(harness.take_summary(old_link).ran, [first(1)]);
 }
 
 #[test]
 fn another_persons_project_of_the_same_name_takes_no_slot() {
     let (mut harness, worker) = with_earlier_project();
 
-    let new = connect_project(&mut harness, NEW_MASTER, "eve");
-    harness.assign(new, NEW_MASTER, 1, &[first(9)], &[]);
+    let new_link = connect_project(&mut harness, NEW_MASTER, "eve");
+    harness.assign(new_link, NEW_MASTER, 1, &[first(9)], &[]);
 
     assert_eq!(harness.take_summary(worker).cancelled, []);
 }
@@ -44,7 +45,7 @@ fn another_persons_project_of_the_same_name_takes_no_slot() {
 #[test]
 fn a_site_below_a_foreman_refuses_a_banned_project() {
     let mut harness = Harness::new();
-    let upper = harness.connect(&peer(Role::Foreman, "upper"), Relation::Parent);
+    let parent = harness.connect(&peer(Role::Foreman, "upper"), Relation::Parent);
     let worker = harness.add_worker("w1", 2);
     harness.input(Input::Local(ForemanInput::Rules(SiteRules {
         projects: Some(ServedProjects {
@@ -53,12 +54,12 @@ fn a_site_below_a_foreman_refuses_a_banned_project() {
         }),
         ..SiteRules::default()
     })));
-    harness.receive(upper, project(MASTER, "ada"));
+    harness.receive(parent, project(MASTER, "ada"));
 
-    harness.assign(upper, MASTER, 1, &[first(1)], &[]);
+    harness.assign(parent, MASTER, 1, &[first(1)], &[]);
 
     assert_eq!(
-        harness.take_summary(upper).lost,
+        harness.take_summary(parent).lost,
         [(first(1), Loss::NotServed)]
     );
     assert_eq!(harness.take_summary(worker).assigned, []);
@@ -70,22 +71,23 @@ fn a_foreman_below_is_told_the_projects_also_after_a_restart() {
     connect_project(&mut harness, MASTER, "ada");
     let mut harness = harness.restart();
 
-    let lower = harness.connect(&peer(Role::Foreman, "lower"), Relation::Child);
+    let child = harness.connect(&peer(Role::Foreman, "lower"), Relation::Child);
 
     assert!(
         harness
-            .take_frames(lower)
+            .take_frames(child)
             .contains(&Frame::from(project(MASTER, "ada")))
     );
 }
 
-/// Returns a site of two slots whose master is gone. Task 1 has its result, and 2 and 3 run.
+/// Returns a two-slot site whose master has disconnected, and the link to its worker. Task 1 has
+/// finished, and tasks 2 and 3 are running.
 fn with_earlier_project() -> (Harness, LinkId) {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 2);
-    let old = connect_project(&mut harness, MASTER, "ada");
-    harness.assign(old, MASTER, 1, &[1, 2, 3].map(first), &[]);
-    harness.disconnect(old);
+    let old_link = connect_project(&mut harness, MASTER, "ada");
+    harness.assign(old_link, MASTER, 1, &[1, 2, 3].map(first), &[]);
+    harness.disconnect(old_link);
     harness.finish(worker, first(1), &[]);
     harness.take_frames(worker);
     (harness, worker)

@@ -1,5 +1,6 @@
-//! A site returns the tasks that it cannot run, so that they are neither stuck here nor passed back
-//! and forth (M14).
+//! Tests that a site gives back the tasks that it cannot run, so that they are neither stuck nor
+//! passed back and forth without explanation (guarantee M14). A refusal is reported as
+//! `Loss::NotServed`, and the site's next offer withdraws it.
 
 use muster_foreman::SiteState;
 use muster_proto::outcome::Loss;

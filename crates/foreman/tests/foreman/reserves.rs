@@ -1,4 +1,7 @@
-//! A site runs its reserve while its master is away, and restarts lost runs by itself (F8).
+//! Tests for reserves: tasks that a master hands to a site in advance. While the master is
+//! disconnected, the site runs them and restarts lost runs by itself (guarantee F8).
+//!
+//! `first(n)` is the first attempt at task `n`.
 
 use std::sync::Arc;
 
@@ -221,7 +224,7 @@ fn a_closed_site_keeps_its_reserve_for_later_and_a_stopped_site_drops_it() {
     }
 }
 
-/// Returns a foreman with an empty reserve, the link to its master, and a one-core worker.
+/// Returns a foreman with an empty reserve, and the links to its master and a one-core worker.
 fn site() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     set_rules(&mut harness, SiteState::Open);
@@ -294,14 +297,14 @@ fn interrupted(saved_seconds: u64) -> AttemptEnd {
     AttemptEnd::Ran(ran)
 }
 
-/// Joins the parts of an inventory that are about the reserve.
+/// Merges the `reserved` and `lost` lists of all inventory frames.
 fn inventory(frames: &[Frame]) -> Inventory {
-    let mut whole = Inventory::default();
+    let mut merged = Inventory::default();
     for frame in frames {
         if let Frame::Inventory(part) = frame {
-            whole.reserved.extend(&part.reserved);
-            whole.lost.extend(&part.lost);
+            merged.reserved.extend(&part.reserved);
+            merged.lost.extend(&part.lost);
         }
     }
-    whole
+    merged
 }

@@ -1,4 +1,8 @@
-//! A foreman with one master and workers.
+//! Tests of a foreman with one master: offers, input caching, results, restarts and full disks.
+//!
+//! `first(n)` is the first attempt at task `n`, and sample files are identified by small numbers.
+//! An *inventory* lists the attempts that a child holds, and is *settled* once it is known to be
+//! complete. The *spool* is the foreman's durable store of results.
 
 use muster_foreman::{ForemanInput, SpoolEvent};
 use muster_proto::limits::{SETTLE, WORKER_GRACE};
@@ -11,7 +15,7 @@ use crate::harness::{
     FrameSummary, Harness, MASTER, attempt_no, digest, file, first, peer, ran, reports, summarize,
 };
 
-/// A foreman with a master, and a worker of `cores`.
+/// Returns a foreman, and the links to its master and to a worker with `cores` cores.
 fn site(cores: u32) -> (Harness, muster_proto::LinkId, muster_proto::LinkId) {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
@@ -24,7 +28,7 @@ fn the_site_offers_the_sum_of_its_workers_by_shape() {
     let (mut harness, master, worker) = site(4);
     harness.add_worker("w2", 4);
     harness.add_worker("w3", 16);
-    let offers = |frames: Vec<Frame>| {
+    let last_offer = |frames: Vec<Frame>| {
         let shapes = frames.into_iter().filter_map(|frame| match frame {
             Frame::Offer(offer) => Some(offer.shapes),
             _ => None,
@@ -33,12 +37,12 @@ fn the_site_offers_the_sum_of_its_workers_by_shape() {
     };
     let (small, large) = (Resources::cores(4), Resources::cores(16));
     assert_eq!(
-        offers(harness.take_frames(master)),
+        last_offer(harness.take_frames(master)),
         [(small, 2), (large, 1)]
     );
     harness.disconnect(worker);
     assert_eq!(
-        offers(harness.take_frames(master)),
+        last_offer(harness.take_frames(master)),
         [(small, 1), (large, 1)]
     );
 }
@@ -69,10 +73,10 @@ fn an_offer_of_too_many_shapes_is_folded_and_loses_no_worker() {
     harness.add_worker("w1", 300);
     let master = harness.connect_parent("m1");
     harness.tick();
-    let said = harness.take_frames(master);
-    let Some(Frame::Offer(offer)) = said.iter().rfind(|frame| matches!(frame, Frame::Offer(_)))
+    let sent = harness.take_frames(master);
+    let Some(Frame::Offer(offer)) = sent.iter().rfind(|frame| matches!(frame, Frame::Offer(_)))
     else {
-        panic!("{said:?}")
+        panic!("{sent:?}")
     };
     assert_eq!(offer.shapes.len(), 256);
     assert_eq!(
@@ -107,29 +111,29 @@ fn a_file_that_many_tasks_need_crosses_the_link_once() {
 #[test]
 fn file_has_the_urgency_of_its_most_urgent_task() {
     let (mut harness, master, worker) = site(3);
-    let assigns = |harness: &mut Harness, (task, priority, file)| {
+    let assign = |harness: &mut Harness, (task, priority, file)| {
         harness.template.policy.priority = priority;
         harness.assign(master, MASTER, 1, &[first(task)], &[file]);
     };
     for task in [(1, -5, 7), (2, 0, 8), (3, 1, 9)] {
-        assigns(&mut harness, task);
+        assign(&mut harness, task);
     }
     let urgencies = |harness: &Harness| [7, 8, 9].map(|n| harness.urgencies[&digest(n)]);
-    let (late, usual, soon) = (Urgency::Background, Urgency::Staging, Urgency::Interactive);
-    assert_eq!(urgencies(&harness), [late, usual, soon]);
-    assigns(&mut harness, (4, 1, 7));
-    assert_eq!(urgencies(&harness), [soon, usual, soon], "another needs it");
+    let (low, normal, high) = (Urgency::Background, Urgency::Staging, Urgency::Interactive);
+    assert_eq!(urgencies(&harness), [low, normal, high]);
+    assign(&mut harness, (4, 1, 7));
+    assert_eq!(urgencies(&harness), [high, normal, high], "another needs it");
     harness.disconnect(master);
     harness.connect_parent("m1");
     assert_eq!(
         urgencies(&harness),
-        [soon, usual, soon],
+        [high, normal, high],
         "another needs it now"
     );
     harness.finish(worker, first(3), &[5]);
     assert_eq!(
         harness.urgencies[&digest(5)],
-        soon,
+        high,
         "and so is what comes of it"
     );
 }
@@ -152,16 +156,16 @@ fn a_result_is_acknowledged_and_reported_only_after_it_is_durable() {
         harness.journal.last(),
         Some(SpoolEvent::Spooled(_))
     ));
-    for (link, said) in [
+    for (link, sent) in [
         (worker, harness.take_gated_frames(worker)),
         (master, harness.take_gated_frames(master)),
     ] {
-        let (frame, behind) = said.first().expect("a frame on each link");
+        let (frame, gate_lsn) = sent.first().expect("a frame on each link");
         assert!(
             matches!(frame, Frame::Ack(_) | Frame::Reports(_)),
             "{link}: {frame:?}"
         );
-        assert_eq!(*behind, harness.lsn());
+        assert_eq!(*gate_lsn, harness.lsn());
     }
     harness.acknowledge(master, MASTER, &[first(1)]);
     assert!(harness.foreman.is_idle());
@@ -175,16 +179,16 @@ fn spooled_results_are_sent_before_the_inventory_on_every_new_link() {
     harness.finish(worker, first(1), &[]);
     for _ in 0..2 {
         let master = harness.connect_parent("m1");
-        let said = harness.take_frames(master);
-        let reports = said
+        let sent = harness.take_frames(master);
+        let reports = sent
             .iter()
             .position(|frame| matches!(frame, Frame::Reports(_)));
-        let inventory = said
+        let inventory = sent
             .iter()
             .position(|frame| matches!(frame, Frame::Inventory(_)));
-        assert!(reports.is_some() && reports < inventory, "{said:?}");
-        let said = summarize(&said);
-        assert_eq!((said.ran, said.held), (vec![first(1)], vec![first(2)]));
+        assert!(reports.is_some() && reports < inventory, "{sent:?}");
+        let sent = summarize(&sent);
+        assert_eq!((sent.ran, sent.held), (vec![first(1)], vec![first(2)]));
         harness.disconnect(master);
     }
     let master = harness.connect_parent("m1");
@@ -201,9 +205,9 @@ fn a_foreman_without_its_master_goes_on() {
     harness.disconnect(master);
     harness.take_frames(worker);
     harness.finish(worker, first(1), &[]);
-    let said = summarize(&harness.take_frames(worker));
+    let sent = summarize(&harness.take_frames(worker));
     assert_eq!(
-        (said.acked, said.assigned),
+        (sent.acked, sent.assigned),
         (vec![first(1)], vec![first(2)])
     );
 }
@@ -216,27 +220,27 @@ fn a_restarted_foreman_waits_for_its_workers_before_its_inventory_is_settled() {
     let mut harness = harness.restart();
     let master = harness.connect_parent("m1");
     harness.tick();
-    let said = harness.take_frames(master);
+    let sent = harness.take_frames(master);
     assert!(
-        said.iter()
+        sent.iter()
             .all(|frame| !matches!(frame, Frame::Inventory(part) if part.settled)),
-        "{said:?}"
+        "{sent:?}"
     );
     assert_eq!(
-        summarize(&said).ran,
+        summarize(&sent).ran,
         [first(3)],
         "what was spooled is there"
     );
     let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
     harness.list_held(worker, &[first(1)]);
     harness.tick();
-    let said = harness.take_frames(master);
+    let sent = harness.take_frames(master);
     assert!(
-        said.iter()
+        sent.iter()
             .any(|frame| matches!(frame, Frame::Inventory(part) if part.settled))
     );
     assert_eq!(
-        summarize(&said).held,
+        summarize(&sent).held,
         [first(1)],
         "and the master learns that task 2 is gone"
     );
@@ -253,19 +257,19 @@ fn a_result_is_reported_before_the_settled_inventory_that_lacks_its_attempt() {
     harness.tick();
     harness.take_frames(master);
     let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
-    // The worker's report and its inventory come in one turn.
+    // Deliver the worker's report and its inventory before the same tick.
     let end = AttemptEnd::Ran(ran(Ok(()), &[]));
     harness.receive(worker, reports(first(1), end));
     harness.list_held(worker, &[]);
     harness.tick();
-    let said = harness.take_frames(master);
-    let reports = said
+    let sent = harness.take_frames(master);
+    let reports = sent
         .iter()
         .position(|frame| matches!(frame, Frame::Reports(_)));
-    let inventory = said
+    let inventory = sent
         .iter()
         .position(|frame| matches!(frame, Frame::Inventory(_)));
-    assert!(reports.is_some() && reports < inventory, "{said:?}");
+    assert!(reports.is_some() && reports < inventory, "{sent:?}");
 }
 
 #[test]
@@ -277,8 +281,8 @@ fn a_worker_that_does_not_come_back_is_awaited_until_the_timeout() {
     harness.tick();
     harness.take_frames(master);
     harness.advance(SETTLE);
-    let said = harness.take_frames(master);
-    assert!(said.iter().any(
+    let sent = harness.take_frames(master);
+    assert!(sent.iter().any(
         |frame| matches!(frame, Frame::Inventory(part) if part.settled && part.held.is_empty())
     ));
     assert!(
@@ -297,7 +301,7 @@ fn an_expired_worker_that_came_back_with_work_is_awaited_again() {
     harness.add_worker("w2", 1);
     harness.assign(master, MASTER, 1, &[first(2)], &[]);
     let mut harness = harness.restart();
-    let noted = |harness: &Harness| {
+    let leased_records = |harness: &Harness| {
         let leased = SpoolEvent::Leased(peer(Role::Worker, "w1"));
         harness
             .journal
@@ -305,10 +309,10 @@ fn an_expired_worker_that_came_back_with_work_is_awaited_again() {
             .filter(|event| **event == leased)
             .count()
     };
-    assert_eq!(noted(&harness), 1);
+    assert_eq!(leased_records(&harness), 1);
     let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
     harness.list_held(worker, &[first(1)]);
-    assert_eq!(noted(&harness), 2);
+    assert_eq!(leased_records(&harness), 2);
 }
 
 #[test]
@@ -340,9 +344,9 @@ fn the_attempt_of_a_lost_worker_is_reported_as_lost_and_not_repeated() {
         [],
         "attempts have one author, and it is not the foreman"
     );
-    let again = (TaskId(1), attempt_no(1, 2));
-    harness.assign(master, MASTER, 1, &[again], &[]);
-    assert_eq!(summarize(&harness.take_frames(other)).assigned, [again]);
+    let retry = (TaskId(1), attempt_no(1, 2));
+    harness.assign(master, MASTER, 1, &[retry], &[]);
+    assert_eq!(summarize(&harness.take_frames(other)).assigned, [retry]);
 }
 
 #[test]
@@ -388,10 +392,10 @@ fn a_task_can_be_cancelled_in_every_stage() {
     harness.finish(worker, first(2), &[5]);
     harness.take_frames(worker);
     harness.cancel(master, MASTER, &[first(1), first(2), first(3)]);
-    let mut told = summarize(&harness.take_frames(worker)).cancelled;
-    told.sort_unstable();
+    let mut cancelled = summarize(&harness.take_frames(worker)).cancelled;
+    cancelled.sort_unstable();
     assert_eq!(
-        told,
+        cancelled,
         [first(1), first(2)],
         "one runs, the result of one is arriving, one was staging here"
     );
@@ -417,11 +421,11 @@ fn a_stopped_attempt_is_reported_by_the_node_that_runs_it() {
     harness.receive(master, stop);
     harness.tick();
     let attempts = vec![first(1)];
-    let passed_on = Frame::from(Stop {
+    let forwarded = Frame::from(Stop {
         master: MASTER,
         attempts,
     });
-    assert_eq!(harness.take_frames(worker), [passed_on]);
+    assert_eq!(harness.take_frames(worker), [forwarded]);
     assert_eq!(
         summarize(&harness.take_frames(master)).lost,
         [(first(2), Loss::Evicted), (first(3), Loss::Evicted)]
@@ -456,9 +460,9 @@ fn a_newer_attempt_replaces_the_one_that_runs() {
     harness.take_frames(worker);
     let newer = (TaskId(1), attempt_no(1, 2));
     harness.assign(master, MASTER, 1, &[newer], &[]);
-    let said = summarize(&harness.take_frames(worker));
+    let sent = summarize(&harness.take_frames(worker));
     assert_eq!(
-        (said.assigned, said.cancelled),
+        (sent.assigned, sent.cancelled),
         (vec![newer], vec![first(1)])
     );
 }
@@ -511,8 +515,8 @@ fn an_unplaced_attempt_is_lost_when_its_streaming_input_fails() {
     harness.start_streaming(9);
     harness.take_frames(worker);
     harness.finish_fetch(master, 9, FetchResult::Absent);
-    let said = summarize(&harness.take_frames(master));
-    assert_eq!(said.ran, [first(2)], "its input is missing");
+    let sent = summarize(&harness.take_frames(master));
+    assert_eq!(sent.ran, [first(2)], "its input is missing");
     harness.finish(worker, first(1), &[]);
     assert_eq!(summarize(&harness.take_frames(master)).ran, [first(1)]);
     harness.acknowledge(master, MASTER, &[first(1), first(2)]);
@@ -531,9 +535,9 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
         [digest(8)],
         "what has come of it takes room"
     );
-    let wanted = |harness: &mut Harness| std::mem::take(&mut harness.fetches);
+    let take_fetches = |harness: &mut Harness| std::mem::take(&mut harness.fetches);
     assert_eq!(
-        wanted(&mut harness),
+        take_fetches(&mut harness),
         [
             (master, digest(7)),
             (master, digest(8)),
@@ -548,7 +552,7 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
     );
     harness.finish_fetch(master, 7, FetchResult::Stored);
     assert_eq!(
-        wanted(&mut harness),
+        take_fetches(&mut harness),
         [(master, digest(8))],
         "there is room after all"
     );
@@ -568,11 +572,11 @@ fn a_result_waits_at_its_worker_while_the_disk_is_full() {
     harness.take_frames(master);
     harness.receive(master, muster_proto::wire::Status {});
     harness.tick();
-    let said = harness.take_frames(master);
-    let full = muster_proto::reason::NoteKind::ForemanDiskFull.into();
+    let sent = harness.take_frames(master);
+    let disk_full_note = muster_proto::reason::NoteKind::ForemanDiskFull.into();
     let has_note =
-        |frame: &Frame| matches!(frame, Frame::StatusReply(reply) if reply.notes.contains(&full));
-    assert!(said.iter().any(has_note), "{said:?}");
+        |frame: &Frame| matches!(frame, Frame::StatusReply(reply) if reply.notes.contains(&disk_full_note));
+    assert!(sent.iter().any(has_note), "{sent:?}");
     harness.finish_fetch(worker, 5, FetchResult::Stored);
     assert_eq!(summarize(&harness.take_frames(master)).ran, [first(1)]);
 }
@@ -592,10 +596,10 @@ fn a_foreman_refuses_results_of_unknown_masters() {
         "the worker may drop a result of an unknown master"
     );
     assert!(harness.foreman.is_idle() && harness.fetches.is_empty());
-    let again = (TaskId(1), attempt_no(1, 2));
-    harness.assign(master, MASTER, 1, &[again], &[]);
-    harness.finish(worker, again, &[]);
-    assert_eq!(summarize(&harness.take_frames(master)).ran, [again]);
+    let retry = (TaskId(1), attempt_no(1, 2));
+    harness.assign(master, MASTER, 1, &[retry], &[]);
+    harness.finish(worker, retry, &[]);
+    assert_eq!(summarize(&harness.take_frames(master)).ran, [retry]);
 }
 
 #[test]
@@ -604,13 +608,13 @@ fn a_retained_output_stays_until_its_master_frees_it() {
     harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.finish(worker, first(1), &[107]);
     harness.finish_fetch(worker, 107, FetchResult::Stored);
-    let tell = |harness: &mut Harness, link, retentions| {
+    let send_retention = |harness: &mut Harness, link, retentions| {
         let files = vec![(digest(107), retentions)];
         let master = MASTER;
         harness.receive(link, RetainFiles { master, files });
     };
-    tell(&mut harness, master, Retention::Kept);
-    tell(&mut harness, master, Retention::Kept);
+    send_retention(&mut harness, master, Retention::Kept);
+    send_retention(&mut harness, master, Retention::Kept);
     harness.acknowledge(master, MASTER, &[first(1)]);
     assert!(
         harness.foreman.is_idle(),
@@ -622,8 +626,8 @@ fn a_retained_output_stays_until_its_master_frees_it() {
         panic!("{:?}", harness.journal);
     };
     assert_eq!(files, &[file(107)]);
-    let stranger = harness.connect_parent("m2");
-    tell(&mut harness, stranger, Retention::Freed);
+    let other_master = harness.connect_parent("m2");
+    send_retention(&mut harness, other_master, Retention::Freed);
     assert_eq!(
         harness.foreman.spool().retained.len(),
         1,
@@ -635,7 +639,7 @@ fn a_retained_output_stays_until_its_master_frees_it() {
     harness.assign(master, MASTER, 1, &[first(2)], &[107]);
     assert_eq!(harness.fetches, [], "it is here");
     assert_eq!(summarize(&harness.take_frames(worker)).assigned, [first(2)]);
-    tell(&mut harness, master, Retention::Freed);
+    send_retention(&mut harness, master, Retention::Freed);
     assert_eq!(harness.foreman.spool().retained.len(), 0);
 }
 

@@ -1,4 +1,5 @@
-//! The status of a site and of the foremen below it.
+//! Tests of a foreman's answers to status and explain queries, including the parts that it collects
+//! from child foremen.
 
 use muster_proto::Role;
 use muster_proto::limits::FAN_OUT_TIMEOUT;
@@ -40,13 +41,13 @@ fn the_status_reports_what_the_cache_has_saved() {
     } = *reply(&mut harness, master).cache;
     assert_eq!((files, wanted, hits, joined, fetches), (1, 3, 1, 1, 1));
     assert_eq!(fetched_bytes, bytes);
-    let used = FileStatistics {
+    let file_stats = FileStatistics {
         digest: digest(7),
         bytes,
         wanted: 3,
         fetches: 1,
     };
-    assert_eq!(busiest, [used]);
+    assert_eq!(busiest, [file_stats]);
     harness.receive(
         master,
         Explain {
@@ -54,14 +55,14 @@ fn the_status_reports_what_the_cache_has_saved() {
         },
     );
     harness.tick();
-    let Some(Frame::ExplainReply(told)) = harness.take_frames(master).pop() else {
+    let Some(Frame::ExplainReply(explanation)) = harness.take_frames(master).pop() else {
         panic!("nothing is known of the file")
     };
     assert!(
-        told.lines[0]
+        explanation.lines[0]
             .to_string()
             .contains("needed by 3 tasks now, wanted 3 times, fetched 1 time"),
-        "{told:?}"
+        "{explanation:?}"
     );
 }
 
@@ -69,21 +70,21 @@ fn the_status_reports_what_the_cache_has_saved() {
 fn the_status_includes_the_foremen_below_that_reply_in_time() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
-    let [quick, silent] = ["f2", "f3"].map(|name| {
+    let [responsive, silent] = ["f2", "f3"].map(|name| {
         let link = harness.connect(&peer(Role::Foreman, name), Relation::Child);
         harness.list_held(link, &[]);
         link
     });
     harness.take_frames(master);
     harness.receive(master, Status {});
-    for link in [quick, silent] {
+    for link in [responsive, silent] {
         assert!(matches!(
             harness.take_frames(link).pop(),
             Some(Frame::Status(_))
         ));
     }
     harness.receive(
-        quick,
+        responsive,
         StatusReply {
             rss_bytes: 5,
             ..StatusReply::default()
@@ -91,8 +92,8 @@ fn the_status_includes_the_foremen_below_that_reply_in_time() {
     );
     harness.tick();
     let is_reply = |frame: &Frame| matches!(frame, Frame::StatusReply(_));
-    let said = harness.take_frames(master);
-    assert!(!said.iter().any(is_reply), "one is still awaited: {said:?}");
+    let frames = harness.take_frames(master);
+    assert!(!frames.iter().any(is_reply), "one is still awaited: {frames:?}");
     harness.advance(FAN_OUT_TIMEOUT);
     let StatusReply { sites, notes, .. } = reply(&mut harness, master);
     let notes = Vec::from_iter(notes.iter().map(ToString::to_string));
@@ -100,19 +101,19 @@ fn the_status_includes_the_foremen_below_that_reply_in_time() {
         notes[0].ends_with("f3") && notes[0].starts_with("no answer from"),
         "{notes:?}"
     );
-    let told: Vec<_> = sites
+    let reported_sites: Vec<_> = sites
         .iter()
         .map(|site| (site.peer.name.as_str(), site.rss_bytes))
         .collect();
-    assert_eq!(told, [("f2", 5)]);
+    assert_eq!(reported_sites, [("f2", 5)]);
 }
 
 #[test]
 fn an_explanation_of_a_file_names_the_foremen_that_know_it() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
-    let below = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
-    harness.list_held(below, &[]);
+    let child = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
+    harness.list_held(child, &[]);
     harness.take_frames(master);
     harness.receive(
         master,
@@ -121,18 +122,18 @@ fn an_explanation_of_a_file_names_the_foremen_that_know_it() {
         },
     );
     harness.receive(
-        below,
+        child,
         ExplainReply {
             lines: vec![muster_proto::reason::Sentence::cut_text("here")],
         },
     );
     harness.tick();
-    let Some(Frame::ExplainReply(told)) = harness.take_frames(master).pop() else {
+    let Some(Frame::ExplainReply(explanation)) = harness.take_frames(master).pop() else {
         panic!("nothing is known of the file")
     };
-    assert_eq!(told.lines.len(), 2);
-    assert_eq!(told.lines[0].to_string(), "not in the cache");
-    assert!(told.lines[1].to_string().ends_with("f2: here"), "{told:?}");
+    assert_eq!(explanation.lines.len(), 2);
+    assert_eq!(explanation.lines[0].to_string(), "not in the cache");
+    assert!(explanation.lines[1].to_string().ends_with("f2: here"), "{explanation:?}");
 }
 
 #[test]
@@ -150,12 +151,12 @@ fn a_result_that_is_acknowledged_twice_unpins_its_files_once() {
     let subject = ExplainSubject::File(digest(5));
     harness.receive(master, Explain { subject });
     harness.tick();
-    let Some(Frame::ExplainReply(told)) = harness.take_frames(master).pop() else {
+    let Some(Frame::ExplainReply(explanation)) = harness.take_frames(master).pop() else {
         panic!("nothing is known of the file")
     };
     assert!(
-        told.lines[0].to_string().contains("needed by 1 task now"),
-        "{told:?}"
+        explanation.lines[0].to_string().contains("needed by 1 task now"),
+        "{explanation:?}"
     );
 }
 

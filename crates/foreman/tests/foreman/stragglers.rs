@@ -1,4 +1,5 @@
-//! Slow tasks run a second time at another worker, if their user wants that.
+//! Tests for speculative runs: if the user enables them, a slow task is started a second time on
+//! another worker.
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::machine::FetchResult;
@@ -34,24 +35,24 @@ fn run_twice() -> (Harness, LinkId, LinkId, LinkId) {
 
 #[test]
 fn the_first_of_two_results_counts_and_the_other_run_ends() {
-    for wins_second in [false, true] {
+    for speculative_wins in [false, true] {
         let (mut harness, master, slow, quick) = run_twice();
-        let (winner, other) = if wins_second {
+        let (winner, loser) = if speculative_wins {
             (quick, slow)
         } else {
             (slow, quick)
         };
         harness.finish(winner, first(11), &[1]);
-        let said = summarize(&harness.take_frames(other));
-        assert_eq!(said.cancelled, [first(11)]);
-        harness.finish(other, first(11), &[2]);
-        let said = summarize(&harness.take_frames(other));
-        assert_eq!(said.cancelled, [first(11)], "it came too late");
+        let summary = summarize(&harness.take_frames(loser));
+        assert_eq!(summary.cancelled, [first(11)]);
+        harness.finish(loser, first(11), &[2]);
+        let summary = summarize(&harness.take_frames(loser));
+        assert_eq!(summary.cancelled, [first(11)], "it came too late");
         harness.finish_fetch(winner, 1, FetchResult::Stored);
-        let said = summarize(&harness.take_frames(winner));
-        assert_eq!(said.acked, [first(11)]);
-        let said = summarize(&harness.take_frames(master));
-        assert_eq!((said.ran, said.lost), (vec![first(11)], vec![]));
+        let summary = summarize(&harness.take_frames(winner));
+        assert_eq!(summary.acked, [first(11)]);
+        let summary = summarize(&harness.take_frames(master));
+        assert_eq!((summary.ran, summary.lost), (vec![first(11)], vec![]));
     }
 }
 
@@ -62,8 +63,8 @@ fn task_is_lost_only_when_both_runs_are_lost() {
     harness.advance(WORKER_GRACE);
     assert_eq!(summarize(&harness.take_frames(master)).lost, []);
     harness.lose(quick, first(11), Loss::Evicted);
-    let said = summarize(&harness.take_frames(master));
-    assert_eq!(said.lost, [(first(11), Loss::Evicted)]);
+    let summary = summarize(&harness.take_frames(master));
+    assert_eq!(summary.lost, [(first(11), Loss::Evicted)]);
 }
 
 #[test]
@@ -71,8 +72,8 @@ fn a_lost_speculative_run_changes_nothing() {
     let (mut harness, master, slow, quick) = run_twice();
     harness.lose(quick, first(11), Loss::Evicted);
     harness.finish(slow, first(11), &[]);
-    let said = summarize(&harness.take_frames(master));
-    assert_eq!((said.ran, said.lost), (vec![first(11)], vec![]));
+    let summary = summarize(&harness.take_frames(master));
+    assert_eq!((summary.ran, summary.lost), (vec![first(11)], vec![]));
 }
 
 #[test]
@@ -80,8 +81,8 @@ fn a_cancelled_task_ends_at_both_workers() {
     let (mut harness, master, slow, quick) = run_twice();
     harness.cancel(master, MASTER, &[first(11)]);
     for worker in [slow, quick] {
-        let said = summarize(&harness.take_frames(worker));
-        assert_eq!(said.cancelled, [first(11)]);
+        let summary = summarize(&harness.take_frames(worker));
+        assert_eq!(summary.cancelled, [first(11)]);
     }
 }
 
