@@ -1,20 +1,23 @@
 //! Manages the attempts of a task, from its first lease to its outcome.
 //!
-//! The state has two parts. [`Leases`] knows where each task is, and owns the scheduler and the
-//! links to children. [`Queues`] decides in which queue a task waits, and from when. None of that
-//! is durable: after a restart, `recovery` learns it from the inventories of `children`.
+//! The state has two parts. [`Leases`] tracks where each task is, and owns the scheduler and the
+//! links to children (workers and foremen). [`Queues`] decides when and where a task is queued.
+//! Neither is durable: after a restart, `recovery` rebuilds them from the attempts that the
+//! children say they hold.
 //!
-//! This module records checkpoints, failed attempts, and the children that hold leases. It returns
-//! outcomes to the router, because `users`, `chains` and `files` must handle them too. It reads the
-//! state of `chains` but does not change it.
+//! This module journals checkpoints, failed attempts, and the children that hold leases. It returns
+//! outcomes to its caller instead of recording them, because the `users`, `chains` and `files`
+//! modules must handle them too. It reads the task dependencies in `chains` but does not change
+//! them.
 //!
 //! `leases` numbers an attempt and assigns it to the child that the scheduler chose. `recall` and
 //! `stragglers` may move the attempt. `results` receives its report, asks `verdict` whether to
 //! accept the result, and keeps the result in `arrivals` until its files are downloaded.
 //!
 //! A task returns to its queue if its attempt is lost (`losses`), is interrupted (`checkpoints`),
-//! or needs more resources (`second_tries`, `too_large`). An attempt that was leased ahead waits in
-//! `ahead_table` until `successor_attempts` gives it a slot or withdraws it.
+//! or needs more resources (`second_tries`, `too_large`). An attempt that was leased before its
+//! predecessors finished waits in `ahead_table` until `successor_attempts` gives it a slot or
+//! withdraws it.
 
 pub(crate) mod ahead_table;
 pub(crate) mod allocation;

@@ -1,12 +1,13 @@
-//! Tasks that wait for other tasks, or for their outputs.
+//! Task dependencies: tracks tasks that wait for other tasks or for their outputs.
 //!
-//! This module owns the lists of waiting tasks. It reads outcomes and the lineage from the durable
-//! state, records the inputs that tasks receive, and asks `attempts` for leases ahead.
+//! This module owns the lists of waiting tasks. From the durable state it reads outcomes and the
+//! lineage (which task produced which file). It journals the inputs that tasks receive from their
+//! predecessors.
 //!
-//! A task waits in `dependents` until its predecessors have ended, and `made_inputs` finds its
-//! files among their outputs. If one site holds the open predecessors, `leases_ahead` sends the
-//! task there early. A task whose input is at another site waits in `awaited_outputs`. If that
-//! input is lost, `recompute` reruns the task that produced it.
+//! A task waits in `dependents` until its predecessors have finished, and `made_inputs` then finds
+//! its inputs among their outputs. If one site holds all its unfinished predecessors,
+//! `leases_ahead` sends the task there early. A task whose input is at an unavailable site waits in
+//! `awaited_outputs`. If that input is lost, `recompute` reruns the task that produced it.
 
 pub(crate) mod awaited_outputs;
 pub(crate) mod dependents;

@@ -1,9 +1,8 @@
-//! The durable state, which is rebuilt by replaying the journal, and the formats of the journal's
-//! records.
+//! The master's durable state, and the journal records from which it is rebuilt.
 //!
-//! This module owns all state that survives a restart. It reads no live state and no clock, and
-//! emits no effect, so a replay gives the same state. Other folders change it only by
-//! `MasterJournal::record`.
+//! This module owns all state that survives a restart. It reads neither the in-memory state nor a
+//! clock, and emits no effects, so replaying the journal always gives the same state. Other modules
+//! change it only through `MasterJournal::record`.
 //!
 //! The `Submitted` event (see `event`) adds a task to `state`. `progress` adds the task's
 //! checkpoints and the inputs that other tasks produced. `Accounted` moves the task to the

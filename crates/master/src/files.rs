@@ -1,8 +1,9 @@
-//! The lifetime of files, in the master's store and at sites.
+//! Decides how long files are kept, both in the master's store and at sites. A *site output* is a
+//! task output that stays at the site that produced it.
 //!
-//! This module owns the file references that are not in the journal, and the state of the disk. It
-//! reads the reference counts of the durable state, records where site outputs are, and asks the
-//! driver and foremen to fetch or delete files. It sees only the [`Sites`] of `attempts`, so it
+//! This module tracks disk space and the file references that are not in the journal. It reads the
+//! reference counts in the durable state, records where site outputs are, and asks the driver and
+//! foremen to fetch or delete files. Its only access to `attempts` is through [`Sites`], so it
 //! cannot change a task's stage.
 //!
 //! `file_collector` protects an upload until its submit refers to it. An output is downloaded to
@@ -82,8 +83,8 @@ impl Files {
         self.eviction.evict(now, journal, &self.disk, arrivals, out);
     }
 
-    /// Fetches some outputs from each full site, until the site reports that it is no longer full.
-    /// Returns whether the next turn has messages to send to a site.
+    /// Fetches a batch of outputs from each site that reports a full disk. Returns whether messages
+    /// were queued for a site, which needs another tick.
     pub fn move_outputs_to_master(
         &mut self,
         now: Time,

@@ -1,5 +1,5 @@
-//! The only way to change the durable state: applies a record, and passes it to the driver for
-//! writing.
+//! Wraps the master's durable state so that every change is also journaled. It also feeds the event
+//! log, a separate history file for users' queries.
 //!
 //! A function can write records only if it takes `&mut MasterJournal` instead of `&DurableState`.
 
@@ -16,13 +16,14 @@ use crate::{DurableState, Effect, LogEntry, LogEvent, LogRequest, MasterConfig, 
 #[derive(Debug)]
 pub(crate) struct MasterJournal {
     state: DurableState,
-    /// Assignments wait for the records of the epoch and of the tasks that they refer to.
+    /// Tracks the last record, and the record that must be durable before assignments are sent.
     position: JournalPosition,
     /// Whether the driver keeps an event log.
     has_event_log: bool,
     /// The core time of the tasks in the event log.
     pub core_times: CoreTimes,
-    /// Entries that the log lacks, because the last process was killed before it wrote them.
+    /// Entries missing from the event log, because the previous process was killed before writing
+    /// them.
     unlogged: VecDeque<LogEntry>,
 }
 
@@ -47,7 +48,8 @@ impl MasterJournal {
         }
         state.take_unused_templates();
         let mut core_times = CoreTimes::default();
-        // The event log has already counted all or part of the first record after `logged`.
+        // Skip the first record after `logged`, because the event log has already counted all or
+        // part of it.
         let counted = config.logged.map_or(0, |logged| logged.0 + 1);
         for entry in unlogged.iter().filter(|entry| entry.lsn.0 > counted) {
             entry.add_core_time(&mut core_times);
@@ -78,7 +80,8 @@ impl MasterJournal {
     pub fn record(&mut self, event: MasterEvent, out: &mut Vec<Effect>) {
         let lsn = self.position.advance();
         if self.has_event_log {
-            // Log before applying, because an outcome's entry needs the open task that it removes.
+            // Build the log entry first, because it needs the task's description, which applying an
+            // outcome removes.
             if let Some(entry) = LogEntry::of(&self.state, lsn, &event) {
                 entry.add_core_time(&mut self.core_times);
                 out.push(Output::Local(LogRequest::Add(entry)));
@@ -130,7 +133,7 @@ impl MasterJournal {
         self.state.lineage.take_unneeded()
     }
 
-    /// Takes the templates that have lost their last user.
+    /// Takes the templates that no task or session uses any more.
     pub fn take_unused_templates(&mut self) -> Vec<TemplateId> {
         self.state.take_unused_templates()
     }

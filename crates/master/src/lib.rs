@@ -1,10 +1,11 @@
 //! The state machine of a master: owns one project's queue and gives each task exactly one outcome.
 //!
-//! The state has two parts. [`DurableState`] is rebuilt by replaying a journal of facts (submitted,
-//! accounted, delivered), so it survives a crash. Links, leases and arriving results are live
-//! state, which a restarted master learns again from its children. It adopts the attempts that
-//! their inventories list, receives their stored results again, and issues new leases only for
-//! tasks that no child holds.
+//! The state has two parts. [`DurableState`] is rebuilt by replaying a journal, so it survives a
+//! crash. It records that a task was submitted, *accounted* (given its outcome) and delivered to
+//! the user. Links, leases and results that are being downloaded are kept only in memory, and a
+//! restarted master relearns them from its children (workers and foremen). It adopts the attempts
+//! that they still run, receives their stored results again, and issues new leases only for tasks
+//! that no child holds.
 //!
 //! ```text
 //!            submit              place                report           all files here
@@ -18,9 +19,9 @@
 //! and `views` answers queries. Each module documents the state that it owns, and takes any other
 //! state as arguments. Only `router` sees all modules: it dispatches inputs and orders the steps.
 //!
-//! Inputs only change the state. The resulting effects are collected, and are emitted by the tick
-//! at the end of a driver's turn. So a burst of reports costs one frame of acknowledgements and one
-//! frame of new tasks for each child.
+//! The driver works in *turns*: a batch of inputs followed by a tick. Inputs mostly just change the
+//! state, and the tick emits the collected effects. A burst of reports therefore costs one frame of
+//! acknowledgements and one frame of new tasks for each child.
 //!
 //! `muster-sched` chooses the child for each task. The driver handles sockets, files and clocks.
 //!
@@ -98,13 +99,14 @@ use muster_proto::machine::Output;
 use muster_proto::wire::QueueSize;
 use muster_proto::{Epoch, Lsn, MasterId, WallStart};
 
-/// A request of a master to its driver.
+/// An effect that the master asks its driver to perform.
 pub type Effect = Output<MasterEvent, LogRequest>;
 
 /// The settings of a master.
 #[derive(Clone, Copy, Debug)]
 pub struct MasterConfig {
-    /// The seed for the incarnation and other random choices. The driver draws it at random.
+    /// The seed for this process's identifiers and other random choices. The driver picks it at
+    /// random.
     pub seed: u64,
     /// The master's id if the journal is new; drawn at random by the driver.
     pub new_id: MasterId,
@@ -117,11 +119,11 @@ pub struct MasterConfig {
     /// Set if the master takes over from another process, using a copy of that process's state. The
     /// value is the highest epoch that the other process is known to have used.
     pub take_over: Option<Epoch>,
-    /// Identifies the directory of the journal. A copy of the directory has another value.
+    /// Identifies the journal's directory. A copy of the directory has a different value.
     pub location: u64,
     /// Whether the catalog promoted this master to primary because its journal has every
     /// acknowledged record. The start is then treated as a restart, even in another directory.
     pub is_promoted: bool,
-    /// The limit of open tasks.
+    /// The limit on the number and size of unfinished tasks.
     pub open_max: QueueSize,
 }

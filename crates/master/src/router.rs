@@ -1,8 +1,8 @@
-//! The [`Master`], which owns all parts of the state, dispatches inputs to them, and orders their
-//! steps.
+//! Defines [`Master`], which owns all components of the state, dispatches inputs to them, and runs
+//! their steps in order.
 //!
-//! The fields are private to this module, so a part can access only its arguments. When one part
-//! needs another part to act, it returns a value that the router handles.
+//! Its fields are private to this module, so a component can access only its arguments. When one
+//! component needs another to act, it returns a value that the router handles.
 //!
 //! | file | routes |
 //! |---|---|
@@ -67,9 +67,10 @@ pub struct Master {
     views: Views,
     ledger: Option<Box<Ledger>>,
     is_draining: bool,
-    /// Whether a disk has stalled or the journal is behind. More results would only fill the memory.
+    /// Whether a disk has stalled or the journal is behind. No tasks are leased meanwhile, because
+    /// their results would pile up in memory.
     is_stalled: bool,
-    /// When the next input is due at the latest, while the master waits for a child.
+    /// When the next heartbeat tick is due. A late tick shows that the process was suspended.
     heartbeat: Option<Time>,
     /// Whether the next tick has effects to emit.
     needs_tick: bool,
@@ -116,7 +117,7 @@ impl Master {
         }
     }
 
-    /// Sets how long the tasks of a disconnected site stay there. `now` is the time of the start.
+    /// Sets how long a disconnected site keeps its tasks. `now` is the master's start time.
     #[must_use]
     pub fn with_site_grace(mut self, now: Time, grace: SiteGrace) -> Self {
         let Attempts { leases, queues } = &mut self.attempts;
@@ -125,7 +126,7 @@ impl Master {
         self
     }
 
-    /// Sets whether sites get reserves.
+    /// Sets whether sites get reserves: tasks that they may start while the master is unreachable.
     #[must_use]
     pub fn with_reserves(mut self, policy: ReservePolicy) -> Self {
         self.attempts.leases.reserves.policy = policy;
@@ -153,47 +154,49 @@ impl Master {
         self
     }
 
-    /// Adds the core time of the tasks that the event log has from earlier processes.
+    /// Adds the core time that earlier processes recorded in the event log.
     pub fn add_logged_core_times(&mut self, logged: &CoreTimes) {
         self.journal.core_times.merge(logged);
     }
 
-    /// Sets the total size of unsent stdout and stderr at which they are moved to the file store.
+    /// Sets how much undelivered stdout and stderr is kept in memory before it moves to the file
+    /// store.
     #[must_use]
     pub fn with_unsent_streams(mut self, bytes_max: usize) -> Self {
         self.users.streams.set_bytes_max(bytes_max);
         self
     }
 
-    /// Makes the master count workers by pool, for its status and its event log.
+    /// Enables counting workers by pool, for the status and the event log.
     #[must_use]
     pub fn with_pool_table(mut self) -> Self {
         self.views.pools.enable_table();
         self
     }
 
-    /// Makes the master keep what its children report, for its views and its event log.
+    /// Enables tracking the activity that children report, for queries and the event log.
     #[must_use]
     pub fn with_activity(mut self) -> Self {
         self.views.activity = Some(Box::default());
         self
     }
 
-    /// Makes the master record the usage of its own workers, whose links time out after `link_timeout`.
+    /// Enables usage accounting for directly connected workers, whose links time out after
+    /// `link_timeout`.
     #[must_use]
     pub fn with_ledger(mut self, link_timeout: muster_proto::Span) -> Self {
         self.ledger = Some(Box::new(Ledger::new(String::new(), link_timeout)));
         self
     }
 
-    /// Makes the master tell idle pools when tasks begin to wait.
+    /// Enables notifying idle pools when tasks begin to wait.
     #[must_use]
     pub fn with_idle_pools(mut self) -> Self {
         self.views.announces_demand = true;
         self
     }
 
-    /// Makes `policy` choose the child of each task.
+    /// Sets the policy that chooses a child for each task.
     pub fn set_placement_policy(
         &mut self,
         policy: std::sync::Arc<dyn muster_sched::PlacementPolicy>,
@@ -206,13 +209,14 @@ impl Master {
         self.journal.state()
     }
 
-    /// Whether a draining master has emitted all its effects.
+    /// Returns whether the master is draining and has emitted all its effects.
     pub fn is_drained(&self) -> bool {
         self.is_draining && !self.needs_tick
     }
 
     fn may_lease(&self) -> bool {
-        // The tasks that a large update has not reached yet must not start with their old options.
+        // Pause leasing during a multi-step update, so that the tasks it has not reached yet do not
+        // start with their old options.
         !self.is_draining
             && !self.is_stalled
             && self.users.updates.is_empty()

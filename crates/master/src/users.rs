@@ -1,7 +1,8 @@
 //! Handles users' requests to submit, update, cancel and retry tasks, and to receive results.
 //!
-//! This module owns the watchers, the pending cancellations and the timers of keys and failed
-//! tasks. It records events, and asks `attempts` to queue or stop tasks, but chooses no child.
+//! This module owns the watchers (user connections that wait for outcomes), the pending
+//! cancellations, and the expiry timers of idempotency keys and failed tasks. It records events and
+//! asks `attempts` to queue or stop tasks, but does not decide where they run.
 //!
 //! `ownership` limits a request to the person's own tasks. `accept_submit` checks new tasks, and
 //! records them with their `keys` and their row in the `submit_table`. When a task has its outcome,

@@ -1,13 +1,14 @@
 //! Answers queries: status, task lists, explanations and the demand for workers.
 //!
-//! This module owns the pending queries, the reports of children and pools, and the samples of the
-//! load. It gets the other parts by shared reference, so it records no event and changes no task's
-//! stage.
+//! This module owns the pending queries, the latest reports from children and pools, and the load
+//! samples. It only reads the rest of the master's state, so it journals nothing and never changes
+//! a task's stage.
 //!
 //! Each step of a task adds to its `history`, which `attempts` keeps and `explain` shows. The
 //! task's submission and outcome are written to the `event_log`. `task_list` joins that log with
-//! the open tasks. `task_states` answers from the durable state alone, because exit codes depend on
-//! it. `status` also finds the child that has a task's live output.
+//! the unfinished tasks. `task_states` answers from the durable state alone, because client exit
+//! codes depend on it. `status` builds the status reply, and finds the child that has a task's live
+//! output.
 
 pub(crate) mod calling_tasks;
 pub(crate) mod demand;
@@ -33,7 +34,8 @@ use crate::views::load_samples::ProjectActivity;
 pub(crate) struct Views {
     pub queries: UserQueries,
     pub pools: PoolTracker,
-    /// Whether idle pools poll seldom, and so must be told of new tasks. Simulated pools poll steadily.
+    /// Whether to notify idle pools of new tasks. Real pools need this because they rarely poll
+    /// when idle; simulated pools poll at a fixed rate.
     pub announces_demand: bool,
     pub calling_tasks: calling_tasks::CallingTasks,
     pub logged_slots: LoggedSlots,

@@ -1,6 +1,8 @@
-//! The table of leases ahead, with the limits on their depth, their number and their bytes (F8).
+//! Tracks leases ahead, and limits their depth, number and size. A *lease ahead* gives a task to a
+//! site before its predecessors have finished there, so that the site can continue a chain without
+//! the master (guarantee F8).
 //!
-//! `chains::leases_ahead` chooses the tasks, and `successor_attempts` follows their attempts.
+//! `chains::leases_ahead` chooses the tasks, and `successor_attempts` manages their attempts.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,9 +21,9 @@ pub(crate) struct LeasesAhead {
     leaders: VecDeque<TaskId>,
     /// Tasks that must be checked for a lease ahead.
     candidates: BTreeSet<TaskId>,
-    /// Leases that may need a slot now.
+    /// Leases whose tasks may be about to start, and so may need a slot.
     starting: BTreeSet<TaskId>,
-    /// The earliest time of the next recall of successors that wait for slots.
+    /// The earliest time at which successors that wait for slots may be recalled again.
     next_recall: Time,
 }
 
@@ -44,7 +46,7 @@ struct SiteLeases {
     /// The leases that have not been recalled, by priority.
     kept: BTreeSet<(i32, TaskId)>,
     bytes: usize,
-    /// Tasks that get no lease while others of a higher priority wait for the site.
+    /// Tasks that are not leased ahead because higher-priority tasks are waiting for the site.
     outranked: BTreeSet<(i32, TaskId)>,
 }
 
@@ -69,12 +71,12 @@ impl LeasesAhead {
         self.leaders.pop_front()
     }
 
-    /// Whether any task must be checked, or any lease may need a slot.
+    /// Returns whether any task must be checked, or any lease may need a slot.
     pub fn has_work(&self) -> bool {
         !self.candidates.is_empty() || !self.leaders.is_empty() || self.has_starting()
     }
 
-    /// Whether leases may need a slot now.
+    /// Returns whether any lease may need a slot now.
     pub fn has_starting(&self) -> bool {
         !self.starting.is_empty()
     }
@@ -96,8 +98,9 @@ impl LeasesAhead {
         is_due
     }
 
-    /// Whether the limits and priorities permit leasing ahead a task that waits for `awaited`. A
-    /// task that is too deep or outranked is remembered, so that it is checked again later.
+    /// Returns whether `task`, whose unfinished predecessors are `awaited`, may be leased ahead to
+    /// `child`. A task that is refused for its depth or priority is remembered and checked again
+    /// later.
     pub fn has_room(
         &mut self,
         state: &DurableState,
@@ -114,13 +117,13 @@ impl LeasesAhead {
         }
         let (priority, bytes) = priority_and_bytes(state, task, predecessor);
         let site = self.sites.entry(child).or_default();
-        // The site would start this task on its own, ahead of the higher-priority task.
+        // Refuse if a higher-priority task is waiting, because the site would start this one first.
         if sched.waiting_priority(child) > Some(priority) {
             site.outranked.insert((priority, task));
             return false;
         }
-        let most = (sched.slot_count(child) as usize).saturating_mul(LEASES_AHEAD_PER_SLOT_MAX);
-        site.kept.len() < most && site.bytes + bytes <= LEASES_AHEAD_BYTES_MAX
+        let max_leases = (sched.slot_count(child) as usize).saturating_mul(LEASES_AHEAD_PER_SLOT_MAX);
+        site.kept.len() < max_leases && site.bytes + bytes <= LEASES_AHEAD_BYTES_MAX
     }
 
     /// Returns the leases to recall from each site because higher-priority tasks wait for its
@@ -128,12 +131,12 @@ impl LeasesAhead {
     pub fn apply_priorities(&mut self, sched: &Scheduler) -> Vec<(ChildId, Vec<TaskId>)> {
         let mut recalled = Vec::new();
         self.sites.retain(|child, site| {
-            let waiting = sched.waiting_priority(*child).unwrap_or(i32::MIN);
-            let least = (waiting, TaskId(0));
-            let free = site.outranked.split_off(&least).into_iter();
-            self.candidates.extend(free.map(|(_, task)| task));
-            if site.kept.first().is_some_and(|first| *first < least) {
-                let kept = site.kept.split_off(&least);
+            let waiting_priority = sched.waiting_priority(*child).unwrap_or(i32::MIN);
+            let threshold = (waiting_priority, TaskId(0));
+            let unblocked = site.outranked.split_off(&threshold).into_iter();
+            self.candidates.extend(unblocked.map(|(_, task)| task));
+            if site.kept.first().is_some_and(|first| *first < threshold) {
+                let kept = site.kept.split_off(&threshold);
                 let lower = std::mem::replace(&mut site.kept, kept).into_iter();
                 recalled.push((*child, Vec::from_iter(lower.map(|(_, task)| task))));
             }
@@ -159,7 +162,7 @@ impl LeasesAhead {
         site.bytes += bytes;
     }
 
-    /// Removes a lease that has got a slot, or has ended.
+    /// Removes a lease that has been given a slot or has ended.
     pub(super) fn remove(&mut self, task: TaskId, child: ChildId) {
         let Some(lease) = self.leases.remove(&task) else {
             return;
@@ -168,13 +171,13 @@ impl LeasesAhead {
         if let Some(site) = self.sites.get_mut(&child) {
             site.bytes -= lease.bytes;
             if !site.kept.remove(&(lease.priority, task)) {
-                // The lease was recalled for higher-priority tasks, which may have slots by now.
+                // The lease was recalled for higher-priority tasks. Check the task again, because
+                // they may have slots by now.
                 self.candidates.insert(task);
             }
         }
     }
 
-    /// Returns the number of leases.
     pub fn len(&self) -> usize {
         self.leases.len()
     }
@@ -198,12 +201,12 @@ impl LeasesAhead {
 /// Returns a task's priority and its size in bytes. The size includes the template unless the
 /// predecessor shares it.
 fn priority_and_bytes(state: &DurableState, task: TaskId, predecessor: TaskId) -> (i32, usize) {
-    let known = state.open.get(&predecessor).map(|open| open.template);
+    let predecessor_template = state.open.get(&predecessor).map(|open| open.template);
     let described = state.described(task);
     described.map_or((0, 0), |(template, open)| {
-        let is_new = known != Some(open.template);
-        let shared = if is_new { template.weight() } else { 0 };
-        (template.policy.priority, shared + open.body.weight())
+        let needs_template = predecessor_template != Some(open.template);
+        let template_bytes = if needs_template { template.weight() } else { 0 };
+        (template.policy.priority, template_bytes + open.body.weight())
     })
 }
 

@@ -1,4 +1,5 @@
-//! Tracks the resource use of each category, and derives the allocation for its next tasks.
+//! Automatic resource allocation: measures what the tasks in a category (a group of similar tasks)
+//! use, and derives the resources to give its next tasks.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +7,17 @@ use muster_proto::Resources;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::outcome::{Resource, ResourceUsage};
 
-/// What the tasks of a category have used.
+/// The measured resource usage of a category's tasks.
 #[derive(Debug, Default)]
 pub(crate) struct CategoryUsage {
     tasks: u64,
     memory: Histogram,
     disk: Histogram,
-    /// CPU usage in thousandths of a core, of tasks that ran for at least `MEASURABLE_MS`.
+    /// CPU usage in millicores. Only tasks that ran for at least `MEASURABLE_MS` are included.
     cores: Histogram,
 }
 
-/// Measured amounts of a resource. Amounts that differ by less than an eighth are counted together.
+/// A histogram of a resource's usage, with eight buckets per power of two.
 #[derive(Debug, Default)]
 struct Histogram {
     /// Maps each bucket's upper bound to its task count and their total run time in milliseconds.
@@ -37,22 +38,23 @@ impl CategoryUsage {
         self.tasks.is_multiple_of(TASKS_MIN) && (self.tasks / TASKS_MIN).is_power_of_two()
     }
 
-    /// Returns the allocation for new tasks that request `asked`. Memory and disk never exceed the
-    /// request.
-    pub fn allocation(&self, mode: AllocationMode, asked: &Resources) -> Resources {
-        let mut resources = *asked;
+    /// Returns the allocation for new tasks. Memory and disk never exceed `requested`.
+    pub fn allocation(&self, mode: AllocationMode, requested: &Resources) -> Resources {
+        let mut resources = *requested;
         if let Some(bytes) = self.memory.first_attempt(mode) {
-            let most = Some(asked.memory_bytes).filter(|bytes| *bytes > 0);
-            resources.memory_bytes = bytes.min(most.unwrap_or(u64::MAX));
+            let limit = Some(requested.memory_bytes).filter(|bytes| *bytes > 0);
+            resources.memory_bytes = bytes.min(limit.unwrap_or(u64::MAX));
         }
         if let Some(bytes) = self.disk.first_attempt(mode) {
-            // Without a limit the disk is not measured.
-            resources.disk_bytes = bytes.min(asked.disk_bytes);
+            // Unlike memory, a disk request of 0 (no limit) stays 0, because usage is only measured
+            // when there is a limit.
+            resources.disk_bytes = bytes.min(requested.disk_bytes);
         }
-        // A task that exceeds its cores is not killed, so every task gets the highest usage seen.
+        // Always allocate the highest CPU usage seen, because a task that exceeds its cores is not
+        // killed and retried with more.
         if let Some(cores) = self.cores.greatest() {
-            let whole = cores.saturating_sub(CORES_TOLERANCE).div_ceil(1_000).max(1);
-            resources.cores_milli = u32::try_from(whole * 1_000).unwrap_or(asked.cores_milli);
+            let whole_cores = cores.saturating_sub(CORES_TOLERANCE).div_ceil(1_000).max(1);
+            resources.cores_milli = u32::try_from(whole_cores * 1_000).unwrap_or(requested.cores_milli);
         }
         resources
     }
@@ -96,17 +98,17 @@ impl Histogram {
             .values()
             .filter_map(|counts| weight(*counts))
             .sum();
-        let mut repeated = total;
+        let mut rerun_weight = total;
         let costs = self.counts.iter().filter_map(|(amount, counts)| {
-            repeated -= weight(*counts)?;
-            let first = u128::from(*amount) * u128::from(total);
-            Some((first + u128::from(greatest) * u128::from(repeated), *amount))
+            rerun_weight -= weight(*counts)?;
+            let first_attempt_cost = u128::from(*amount) * u128::from(total);
+            Some((first_attempt_cost + u128::from(greatest) * u128::from(rerun_weight), *amount))
         });
         Some(costs.min().map_or(greatest, |(_, amount)| amount))
     }
 }
 
-/// Rounds up to the next of eight steps in each doubling.
+/// Rounds `amount` up to the upper bound of its histogram bucket.
 fn round_up(amount: u64) -> u64 {
     let step = 1 << (amount.max(8).ilog2() - 3);
     amount.div_ceil(step).saturating_mul(step)
@@ -142,12 +144,12 @@ mod tests {
         usage
     }
 
-    fn memory(usage: &CategoryUsage, mode: AllocationMode, asked: u64) -> u64 {
-        let asked = Resources {
-            memory_bytes: asked * MIB,
+    fn memory(usage: &CategoryUsage, mode: AllocationMode, requested: u64) -> u64 {
+        let requested = Resources {
+            memory_bytes: requested * MIB,
             ..Resources::cores(1)
         };
-        usage.allocation(mode, &asked).memory_bytes / MIB
+        usage.allocation(mode, &requested).memory_bytes / MIB
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The results whose files are being fetched. The journal does not know these files yet.
+//! Tracks arriving results: a child has reported them, and their files are being downloaded. The
+//! files are reference-counted here, because no journal record refers to them yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,14 +15,16 @@ use crate::files::site_outputs::foreman_peer;
 /// The fetches from children, and the files that arriving results need.
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals {
-    /// The downloads from children, including site outputs for which no result waits.
+    /// All downloads from children, including those of outputs that were left at a site and belong
+    /// to no arriving result.
     pub fetches: ResultFetches<TaskId>,
     count: u64,
     /// The number of arriving results that reference each file.
     files: BTreeMap<Digest, u32>,
-    /// The files of the results that have arrived or were dropped in this turn.
+    /// The files of results that have finished arriving or were dropped, since the last
+    /// `take_released`.
     released: Vec<Digest>,
-    /// Tasks that keep their slot while their snapshot arrives.
+    /// Tasks that keep their slot while their checkpoint is downloaded.
     holding: BTreeSet<TaskId>,
 }
 
@@ -41,7 +44,7 @@ impl Arrivals {
         self.files.get(&digest).copied().unwrap_or(0)
     }
 
-    /// Takes the files that results have released.
+    /// Takes the files that have lost a reference since the last call.
     pub fn take_released(&mut self) -> impl Iterator<Item = Digest> {
         self.released.drain(..)
     }
@@ -55,23 +58,23 @@ impl Arrivals {
         self.holding.insert(task);
     }
 
-    /// Keeps the files of a result until [`Arrivals::end`].
-    pub(super) fn begin(&mut self, ran: &RunResult) {
+    /// Adds a reference to each of a result's files, until [`Arrivals::end`].
+    pub(super) fn begin(&mut self, run_result: &RunResult) {
         self.count += 1;
-        for file in ran.files() {
+        for file in run_result.files() {
             *self.files.entry(file.digest).or_default() += 1;
         }
     }
 
-    /// Releases the files of a result that has arrived, or is not wanted.
+    /// Releases the files of a result that has arrived or was dropped.
     pub(super) fn end(&mut self, task: TaskId, result: &ArrivingResult) {
         self.holding.remove(&task);
         self.count -= 1;
         for file in result.ran.files() {
             self.released.push(file.digest);
-            if let Some(results) = self.files.get_mut(&file.digest) {
-                *results -= 1;
-                if *results == 0 {
+            if let Some(ref_count) = self.files.get_mut(&file.digest) {
+                *ref_count -= 1;
+                if *ref_count == 0 {
                     self.files.remove(&file.digest);
                 }
             }
@@ -116,7 +119,7 @@ impl Arrivals {
         let mut has_resumed = false;
         for task in self.fetches.take_resumed() {
             has_resumed = true;
-            // A child that has lost its link reports the result again.
+            // Skip a disconnected child. It reports the result again when it reconnects.
             if let Some(TaskStage::Arriving { result, .. }) = tasks.stage_of(task)
                 && children.child_at(result.link).is_some()
             {

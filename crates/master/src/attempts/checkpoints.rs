@@ -1,9 +1,10 @@
-//! Continues interrupted tasks from their checkpoints (M13).
+//! Resumes interrupted tasks from their checkpoints, so that they give the same result as an
+//! uninterrupted run (guarantee M13).
 //!
-//! A program either exits with [`EXIT_CODE_RESTART`] to request a restart, or is stopped by its
-//! worker, its site, a fast abort or its checkpoint interval. The worker reports a snapshot, which
-//! replaces the previous snapshot. The task keeps its slot while the files arrive, and runs again
-//! without using up a retry.
+//! A program either exits with [`EXIT_CODE_RESTART`] to request a restart, or is stopped: by its
+//! worker or site, for being too slow, or at its checkpoint interval. The worker reports a snapshot
+//! of the task's files, which replaces the previous snapshot. The task keeps its slot while the
+//! files are downloaded, and runs again without using up a retry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ impl BackOffs {
         self.0.pop_first().map(|(_, task)| task)
     }
 
-    /// Returns the end of the first back-off.
+    /// Returns when the earliest back-off ends.
     pub fn deadline(&self) -> Option<Deadline> {
         self.0.first().map(|(at, _)| Deadline {
             at: *at,
@@ -44,15 +45,15 @@ impl BackOffs {
         })
     }
 
-    /// Whether a task waits for the end of its back-off.
+    /// Returns whether `task` is waiting for its back-off to end.
     pub fn is_delayed(&self, task: TaskId) -> bool {
         self.0.iter().any(|(_, delayed)| *delayed == task)
     }
 }
 
-/// Whether the result of an attempt only interrupts its task.
-pub(crate) fn is_interruption(state: &DurableState, task: TaskId, ran: &RunResult) -> bool {
-    ran.is_interrupted()
+/// Returns whether a result is an interruption from which the task can resume.
+pub(crate) fn is_interruption(state: &DurableState, task: TaskId, run_result: &RunResult) -> bool {
+    run_result.is_interrupted()
         && state
             .described(task)
             .is_some_and(|(template, _)| template.checkpoint)
@@ -70,33 +71,36 @@ pub(crate) fn continue_task(
     run: &ReportedRun,
     out: &mut Vec<Effect>,
 ) -> Result<(), Failure> {
-    let (attempt, task, ran) = (run.attempt, run.task(), &*run.ran);
+    let (attempt, task, run_result) = (run.attempt, run.task(), &*run.ran);
     if leases.sched.is_aborted(attempt.key) {
         leases.counts.add_loss(Loss::FastAbort);
     }
-    leases.sched.interrupt(attempt.key, ran.measured.wall);
-    // The user who cancels the task receives its saved files.
+    leases.sched.interrupt(attempt.key, run_result.measured.wall);
+    // If the task is being cancelled, end it with this result, so that the user gets the saved
+    // files.
     if leases.stopping.contains(task) {
         return Err(Failure::Cancelled);
     }
-    let Some((template, open)) = journal.state().described(task) else {
+    let Some((template, open_task)) = journal.state().described(task) else {
         return Ok(());
     };
-    let named = named_files(template, open)
+    let checkpoint_name = named_files(template, open_task)
         .next()
         .map(|file| file.name.clone());
-    let (next, has_saved) = next_checkpoint(template, open, ran);
+    let (next, has_saved) = next_checkpoint(template, open_task, run_result);
     record_checkpoint(journal, task, next, out)?;
     let live = leases.tasks.or_default(task);
     live.stage = TaskStage::Ready;
     let mut delay = None;
     if has_saved {
-        // A task that runs for months may lose any number of workers.
+        // Reset the loss counters after progress, because a task that runs for months may lose any
+        // number of workers.
         (live.stalls, live.losses, live.worker_ends) = Default::default();
-    } else if let (Some(named), Err(Failure::Exit(EXIT_CODE_RESTART))) = (named, &ran.result) {
-        // An interruption uses up no retry, so a program that never saves would run forever.
+    } else if let (Some(checkpoint_name), Err(Failure::Exit(EXIT_CODE_RESTART))) = (checkpoint_name, &run_result.result) {
+        // Limit restarts without progress. An interruption uses up no retry, so a program that
+        // never saves would otherwise run forever.
         if live.stalls >= STALLS_MAX {
-            return Err(Failure::NoCheckpoint(named));
+            return Err(Failure::NoCheckpoint(checkpoint_name));
         }
         delay = Some(Span(FIRST_BACK_OFF.0 << live.stalls));
         live.stalls += 1;
@@ -120,19 +124,19 @@ pub(crate) fn continue_task(
 pub(crate) fn keep_for_retry(
     journal: &mut MasterJournal,
     task: TaskId,
-    ran: &RunResult,
+    run_result: &RunResult,
     out: &mut Vec<Effect>,
 ) {
-    let Some((_, open)) = journal.state().described(task) else {
+    let Some((_, open_task)) = journal.state().described(task) else {
         return;
     };
-    // The next attempt has the whole time limit.
-    let next = newer_checkpoint(open, ran).or(open.body.checkpoint());
+    // Reset the charged time, so that the next attempt gets the whole time limit.
+    let next = newer_checkpoint(open_task, run_result).or(open_task.body.checkpoint());
     if let Some(next) = next.map(|checkpoint| Checkpoint {
         charged_time: Span::ZERO,
         ..checkpoint.clone()
     }) {
-        // If the new checkpoint is too large, the previous checkpoint is kept.
+        // Ignore the error: if the new checkpoint is too large, the previous one is kept.
         record_checkpoint(journal, task, next, out).ok();
     }
 }
@@ -146,7 +150,7 @@ pub(crate) fn finalize_checkpoint(
 ) -> bool {
     let described = journal.state().described(task);
     let saved = described.filter(|(template, _)| template.batch_job.is_none());
-    let saved = saved.and_then(|(_, open)| open.body.checkpoint());
+    let saved = saved.and_then(|(_, open_task)| open_task.body.checkpoint());
     let Some(saved) = saved.filter(|checkpoint| checkpoint.layout.is_some()) else {
         return false;
     };
@@ -161,14 +165,14 @@ pub(crate) fn finalize_checkpoint(
 /// Returns the outcome of a task that is cancelled between two attempts, if it has a snapshot.
 pub(crate) fn saved_work(state: &DurableState, task: TaskId, attempts: u32) -> Option<OutcomeKind> {
     let saved = state.open.get(&task)?.body.checkpoint()?;
-    let ran = saved.layout.is_some().then(|| cancelled_run(saved))?;
+    let run_result = saved.layout.is_some().then(|| cancelled_run(saved))?;
     let attempt_no = AttemptNo {
         epoch: state.epoch,
         n: attempts,
     };
     Some(OutcomeKind::Ran {
         attempt_no,
-        ran: Arc::new(ran),
+        ran: Arc::new(run_result),
     })
 }
 
@@ -178,13 +182,13 @@ fn record_checkpoint(
     next: Checkpoint,
     out: &mut Vec<Effect>,
 ) -> Result<(), Failure> {
-    let Some((template, open)) = journal.state().described(task) else {
+    let Some((template, open_task)) = journal.state().described(task) else {
         return Ok(());
     };
-    let previous = open.body.checkpoint();
-    let others = template.weight() + open.body.weight() - previous.map_or(0, Checkpoint::weight);
-    // The checkpoint is sent in the body of each later assignment.
-    if others + next.weight() > TASK_BYTES_MAX - PROGRESS_BYTES {
+    let previous = open_task.body.checkpoint();
+    let other_bytes = template.weight() + open_task.body.weight() - previous.map_or(0, Checkpoint::weight);
+    // Enforce the task size limit, because the checkpoint is sent with each later assignment.
+    if other_bytes + next.weight() > TASK_BYTES_MAX - PROGRESS_BYTES {
         return Err(Failure::TooMuchOutput);
     }
     if next != previous.cloned().unwrap_or_default() {
@@ -200,39 +204,41 @@ fn cancelled_run(saved: &Checkpoint) -> RunResult {
         tail: Vec::new(),
         file: part.as_ref().map(|input| input.file.digest),
     };
-    let returned = saved.files.len().saturating_sub(saved.withheld as usize);
-    let mut ran = RunResult::without_run(SAVED_BY.to_owned(), Err(Failure::Cancelled));
-    ran.measured.wall = saved.run_time;
-    (ran.stdout, ran.stderr) = (stream(&saved.stdout), stream(&saved.stderr));
-    ran.outputs = saved.files[..returned].iter().map(returned_file).collect();
-    ran
+    let returned_count = saved.files.len().saturating_sub(saved.withheld as usize);
+    let mut run_result = RunResult::without_run(SAVED_BY.to_owned(), Err(Failure::Cancelled));
+    run_result.measured.wall = saved.run_time;
+    (run_result.stdout, run_result.stderr) = (stream(&saved.stdout), stream(&saved.stderr));
+    run_result.outputs = saved.files[..returned_count].iter().map(returned_file).collect();
+    run_result
 }
 
 fn returned_file(saved: &InputFile) -> ReturnedFile {
-    let single = ReturnedFile::new(saved.name.clone(), saved.file, OutputLocation::Master);
+    let plain_file = ReturnedFile::new(saved.name.clone(), saved.file, OutputLocation::Master);
     match saved.kind {
         InputKind::Archive => {
-            let name = RelPath::new("outputs.tar").unwrap_or(single.name);
+            let name = RelPath::new("outputs.tar").unwrap_or(plain_file.name);
             ReturnedFile::archive(name, saved.file)
         }
-        InputKind::File(attributes) => single.with_attributes(attributes),
+        InputKind::File(attributes) => plain_file.with_attributes(attributes),
         InputKind::Program => ReturnedFile {
             executable: true,
-            ..single
+            ..plain_file
         },
-        InputKind::Data => single,
+        InputKind::Data => plain_file,
     }
 }
 
 /// Returns a task's checkpoint after an interruption, and whether the attempt saved progress.
-fn next_checkpoint(template: &Template, open: &OpenTask, ran: &RunResult) -> (Checkpoint, bool) {
-    let previous = open.body.checkpoint().cloned().unwrap_or_default();
-    let wall = ran.measured.wall;
-    if ran.interruption.is_none() {
-        // The worker or a foreman uses wire version 8, where an in-place task returns no files.
+fn next_checkpoint(template: &Template, open_task: &OpenTask, run_result: &RunResult) -> (Checkpoint, bool) {
+    let previous = open_task.body.checkpoint().cloned().unwrap_or_default();
+    let wall = run_result.measured.wall;
+    if run_result.interruption.is_none() {
+        // The result came through a peer that speaks wire version 8, so build the checkpoint from
+        // its outputs. An in-place task, which runs in the user's directory, returns no files in
+        // that version and is assumed to have saved.
         let mut next = previous.clone();
         next.merge(&Vec::from_iter(
-            ran.outputs.iter().map(ReturnedFile::to_input),
+            run_result.outputs.iter().map(ReturnedFile::to_input),
         ));
         let is_new = next.files.iter().any(|file| {
             !previous
@@ -247,30 +253,30 @@ fn next_checkpoint(template: &Template, open: &OpenTask, ran: &RunResult) -> (Ch
             (previous, template.in_place.is_some())
         };
     }
-    let next = previous.after_interruption(template.checkpoint_interval, ran);
-    (next, ran.checkpoint().is_some())
+    let next = previous.after_interruption(template.checkpoint_interval, run_result);
+    (next, run_result.checkpoint().is_some())
 }
 
 /// Returns an attempt's snapshot if it is newer than the task's checkpoint. The check is needed
 /// because a report may be repeated after a restart.
-fn newer_checkpoint<'a>(open: &OpenTask, ran: &'a RunResult) -> Option<&'a Checkpoint> {
-    ran.checkpoint()
-        .filter(|new| new.run_time > open.body.saved_time())
+fn newer_checkpoint<'a>(open_task: &OpenTask, run_result: &'a RunResult) -> Option<&'a Checkpoint> {
+    run_result.checkpoint()
+        .filter(|new| new.run_time > open_task.body.saved_time())
 }
 
 /// Returns a task's declared checkpoint files. Wire version 8 declares them as failure outputs.
 fn named_files<'a>(
     template: &'a Template,
-    open: &'a OpenTask,
+    open_task: &'a OpenTask,
 ) -> impl Iterator<Item = &'a OutputFile> {
-    let of = move |when| {
+    let outputs_for = move |when| {
         template
             .outputs
             .iter()
-            .chain(&open.body.outputs)
+            .chain(&open_task.body.outputs)
             .filter(move |output| output.when == when)
     };
-    of(ReturnWhen::Checkpoint).chain(of(ReturnWhen::Failure))
+    outputs_for(ReturnWhen::Checkpoint).chain(outputs_for(ReturnWhen::Failure))
 }
 
 /// The placeholder worker name in a result that is built from a snapshot.

@@ -1,5 +1,6 @@
-//! Links to children: reconciles their inventories, and gives up the leases of children that do not
-//! reconnect.
+//! Handles children (workers and foremen) that disconnect and reconnect. A reconnecting child sends
+//! an *inventory* of the attempts that it holds. The master keeps each attempt, cancels it, or
+//! *adopts* it by making it the task's current lease.
 
 use muster_proto::wire::HeldAttempt;
 use muster_proto::{AttemptId, LinkId, Peer, Span, TaskKey, Time};
@@ -30,7 +31,8 @@ impl Attempts {
         let is_leased = leases.tasks.is_leased(attempt, child);
         let is_current = is_leased || leases.tasks.is_leased_ahead(attempt, child);
         if !is_current && leases.refused.contains(link, attempt) {
-            // Cancel again, because a foreman may have taken the attempt back from a worker since.
+            // The attempt was cancelled before. Cancel it again, because a foreman may since have
+            // readopted it from a worker.
             return leases.refuse(state, link, attempt);
         }
         if !state.accepts_basis(task, attempt.attempt_no, held.basis) {
@@ -50,7 +52,7 @@ impl Attempts {
         }
         // An attempt is behind if it has made less progress than the task's checkpoint.
         let is_behind =
-            |open: &OpenTask| held.run_time > Span::ZERO && held.run_time < open.body.saved_time();
+            |open_task: &OpenTask| held.run_time > Span::ZERO && held.run_time < open_task.body.saved_time();
         let is_unwanted = state.open.get(&task).is_none_or(is_behind) && !is_leased;
         if is_unwanted || !may_exist {
             return leases.refuse(state, link, attempt);
@@ -68,7 +70,7 @@ impl Attempts {
                 self.adopt(now, journal, child, held, out);
             }
             TaskStage::Leased { .. } if is_leased => {
-                // Only the current lease is marked: the report of another attempt says nothing about it.
+                // The child holds the task's current attempt, so confirm the lease.
                 leases.children.mark_held(child, attempt.key);
                 if held.run_time > Span::ZERO {
                     leases.sched.mark_started(now, attempt.key);
@@ -96,7 +98,7 @@ impl Attempts {
         }
     }
 
-    /// Leases an attempt to the child that holds it already.
+    /// Leases an attempt to the child that already holds it.
     fn adopt(
         &mut self,
         now: Time,
@@ -110,7 +112,8 @@ impl Attempts {
         let Some(class) = self.queues.class_for(journal.state(), leases, key.task) else {
             return;
         };
-        // After a long absence, the journal may no longer list the child as a lessee.
+        // Journal again that the child holds leases, because a long absence may have cleared that
+        // record.
         leases.record_lessee(journal, child, out);
         leases.children.mark_held(child, key);
         leases.sched.adopt(key, class, child);
@@ -150,8 +153,8 @@ impl Attempts {
         self.adopt(now, journal, child, held, out);
     }
 
-    /// Adopts an attempt at a dependent task if the child also holds the task's open predecessors.
-    /// Returns whether the attempt was adopted.
+    /// Adopts an attempt whose predecessors have not finished, provided that the child holds them
+    /// too. Returns whether the attempt was adopted.
     fn adopt_ahead(
         &mut self,
         now: Time,
@@ -162,11 +165,11 @@ impl Attempts {
     ) -> bool {
         let AttemptId { key, attempt_no } = held.attempt;
         let leases = &mut self.leases;
-        let mut awaited = journal.state().awaited_by(key.task).iter();
+        let mut predecessors = journal.state().awaited_by(key.task).iter();
         let live = leases.tasks.get(key.task);
         if live.is_some_and(|live| live.closed == Some(attempt_no))
             || leases.tasks.holder_of(key.task).is_some()
-            || !awaited.all(|predecessor| leases.tasks.holder_of(*predecessor) == Some(child))
+            || !predecessors.all(|predecessor| leases.tasks.holder_of(*predecessor) == Some(child))
         {
             return false;
         }
@@ -192,24 +195,26 @@ pub(crate) fn disconnect_child(
     leases: &mut Leases,
     link: LinkId,
 ) -> Option<ChildId> {
-    let at_stake = |key: TaskKey| {
+    let unsaved_time_of = |key: TaskKey| {
         let saved = state.saved_time(key.task).0;
         let live = leases.tasks.get(key.task);
         Span(live.map_or(0, |live| live.clock.read(now).0.saturating_sub(saved)))
     };
     leases
         .children
-        .disconnect(now, link, &mut leases.sched, at_stake)
+        .disconnect(now, link, &mut leases.sched, unsaved_time_of)
 }
 
-/// Records that a child which was removed holds no leases, so that no recovery waits for it.
+/// Journals that a removed child holds no leases, so that the master does not wait for it after a
+/// restart.
 pub(crate) fn clear_lessee(
     journal: &mut MasterJournal,
     recovery: Option<&RecoveryWait>,
     peer: Peer,
     out: &mut Vec<Effect>,
 ) {
-    // The child may have disconnected before it listed its attempts from earlier epochs.
+    // Keep the record while recovery still waits for the child, because it may have disconnected
+    // before listing its attempts from earlier epochs.
     let is_awaited = recovery.is_some_and(|recovery| recovery.awaited.contains(&peer));
     if !is_awaited && journal.state().lessees.contains(&peer) {
         journal.record(MasterEvent::Cleared(peer), out);

@@ -9,6 +9,10 @@
 //!    └───────────────────────────────────────────────^  └──> stored, or failed
 //! ```
 //!
+//! `Locate` asks the destination site what kind of storage it has. If that is a bucket, the site
+//! that ran the task tries to write to it directly (`WriteAtSource`). In a relay, the master
+//! downloads the file and passes it on.
+//!
 //! A result from the destination site begins at `Write`. The destination site always performs the
 //! last step: it either finds the object that another site wrote for it, or writes the object
 //! itself.
@@ -33,7 +37,7 @@ use crate::files::site_outputs::foreman_peer;
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect};
 
-/// The arriving results that wait for writes.
+/// The results that are waiting for their outputs to be written.
 #[derive(Debug, Default)]
 pub(crate) struct DataWrites {
     /// The tasks, grouped by the site of their first destination.
@@ -76,12 +80,12 @@ enum Step {
 pub(crate) fn unwritten<'a>(
     state: &'a DurableState,
     task: TaskId,
-    ran: &RunResult,
+    run_result: &RunResult,
 ) -> &'a [SiteDestination] {
-    let is_due = !state.destinations.is_empty() && ran.result.is_ok() && ran.stored_at.is_empty();
-    let open = is_due.then(|| state.open.get(&task)).flatten();
-    open.filter(|_| !is_interruption(state, task, ran))
-        .map_or(&[], |open| &open.body.destinations)
+    let is_due = !state.destinations.is_empty() && run_result.result.is_ok() && run_result.stored_at.is_empty();
+    let open_task = is_due.then(|| state.open.get(&task)).flatten();
+    open_task.filter(|_| !is_interruption(state, task, run_result))
+        .map_or(&[], |open_task| &open_task.body.destinations)
 }
 
 impl DataWrites {
@@ -94,12 +98,12 @@ impl DataWrites {
         }
     }
 
-    /// Forgets a task whose result has arrived, or is not wanted.
+    /// Stops tracking a task whose result has been accepted or dropped.
     pub(super) fn remove(&mut self, task: TaskId) {
         for site in self.sites.values_mut() {
             site.waiting.remove(&task);
             if site.active.remove(&task).is_some() {
-                self.asked.retain(|_, (asker, _)| *asker != task);
+                self.asked.retain(|_, (owner, _)| *owner != task);
                 self.due = Some(Time(0));
             }
         }
@@ -112,13 +116,13 @@ impl DataWrites {
         link: LinkId,
         answer: DataWritten,
     ) -> Option<(FileRef, DataPlace)> {
-        let (task, at) = *self.asked.get(&answer.ask)?;
+        let (task, index) = *self.asked.get(&answer.ask)?;
         let files = self
             .sites
             .values_mut()
             .find_map(|site| site.active.get_mut(&task))?;
         let file = files
-            .get_mut(at)
+            .get_mut(index)
             .filter(|file| file.asked_at == Some(link))?;
         self.asked.remove(&answer.ask);
         file.accept_answer(now, answer.result);
@@ -127,12 +131,12 @@ impl DataWrites {
 
     /// Fails the pending requests of a lost link. They are retried when the site reconnects.
     pub fn disconnect(&mut self, now: Time, link: LinkId) {
-        for ask in Vec::from_iter(self.asked.keys().copied()) {
+        for request_id in Vec::from_iter(self.asked.keys().copied()) {
             self.accept_answer(
                 now,
                 link,
                 DataWritten {
-                    ask,
+                    ask: request_id,
                     result: Err(WriteFailure::NoSite),
                 },
             );
@@ -165,7 +169,7 @@ impl Leases {
         let (state, mut ended) = (journal.state(), Vec::new());
         let DataWrites {
             sites,
-            asked,
+            asked: pending_requests,
             count,
             due,
         } = &mut self.writes;
@@ -189,11 +193,12 @@ impl Leases {
                 else {
                     continue;
                 };
-                // A child that has lost its link reports the result again.
+                // Skip the task if its child has disconnected. The result is reported again after
+                // the reconnect.
                 if self.children.link_of(result.child) != Some(result.link) {
                     continue;
                 }
-                for (at, file) in files.iter_mut().enumerate() {
+                for (index, file) in files.iter_mut().enumerate() {
                     let contents = file.write.version.file;
                     if file.begin_relay() && result.missing.insert(contents.digest) {
                         self.arrivals.fetches.start(
@@ -210,13 +215,14 @@ impl Leases {
                         file.next_request(state, &self.children, result)
                     {
                         *count += 1;
-                        let ask = FIRST_WRITE_REQUEST + *count;
-                        asked.insert(ask, (*task, at));
-                        // The outcomes of the task's predecessors must be durable first.
+                        let request_id = FIRST_WRITE_REQUEST + *count;
+                        pending_requests.insert(request_id, (*task, index));
+                        // Send only after the journal syncs, because the outcomes of the task's
+                        // predecessors must be durable first.
                         out.push(send_after(
                             journal.last(),
                             link,
-                            WriteData { ask, ..request },
+                            WriteData { ask: request_id, ..request },
                         ));
                     }
                 }
@@ -244,11 +250,11 @@ fn plan_writes(
     result: &ArrivingResult,
     number: u64,
 ) -> Vec<OutputWrite> {
-    let is_at_site = foreman_peer(children, result.child).is_some();
+    let ran_under_foreman = foreman_peer(children, result.child).is_some();
     let mut writes = Vec::new();
     for destination in unwritten(state, task, &result.ran) {
-        let is_elsewhere = children.link_to_site(&destination.place.site) != Some(result.link);
-        let first = if is_at_site && is_elsewhere {
+        let is_other_site = children.link_to_site(&destination.place.site) != Some(result.link);
+        let first_step = if ran_under_foreman && is_other_site {
             Step::Locate
         } else {
             Step::Write
@@ -264,12 +270,12 @@ fn plan_writes(
             writes.push(OutputWrite {
                 step: place
                     .as_ref()
-                    .map_or(Step::Ended(Err(WriteFailure::BadPath)), |_| first),
+                    .map_or(Step::Ended(Err(WriteFailure::BadPath)), |_| first_step),
                 place: place.unwrap_or_else(|| destination.place.clone()),
                 write: FileWrite {
                     version,
                     executable: output.executable,
-                    sender_has_file: !is_at_site,
+                    sender_has_file: !ran_under_foreman,
                     bucket: None,
                 },
                 asked_at: None,
@@ -283,31 +289,32 @@ fn plan_writes(
 }
 
 /// Records in a result where its outputs are stored. If a write failed or an output is missing, the
-/// result becomes a failure and its outputs remain site outputs.
-fn complete_result(state: &DurableState, task: TaskId, files: &[OutputWrite], ran: &mut RunResult) {
-    let destinations = unwritten(state, task, ran);
+/// result becomes a failure and its outputs stay where they were produced.
+fn complete_result(state: &DurableState, task: TaskId, files: &[OutputWrite], run_result: &mut RunResult) {
+    let destinations = unwritten(state, task, run_result);
     let failed = files.iter().find_map(|file| {
-        let Step::Ended(Err(why)) = file.step else {
+        let Step::Ended(Err(cause)) = file.step else {
             return None;
         };
-        Some(Failure::NotStored(Box::new(file.place.clone()), why))
+        Some(Failure::NotStored(Box::new(file.place.clone()), cause))
     });
-    // An output without files is an empty directory or a symbolic link, which is transferred in an
-    // archive.
-    let has_archive = ran.outputs.iter().any(ReturnedFile::is_archive);
+    // A destination with no files is not an error if the result has an archive, because empty
+    // directories and symbolic links are transferred in one.
+    let has_archive = run_result.outputs.iter().any(ReturnedFile::is_archive);
     let missing = destinations
         .iter()
-        .find(|destination| !has_archive && destination.files_of(ran).next().is_none());
+        .find(|destination| !has_archive && destination.files_of(run_result).next().is_none());
     match failed
         .or_else(|| missing.map(|destination| Failure::OutputMissing(destination.name.clone())))
     {
-        Some(failure) => ran.result = Err(failure),
-        None => ran.stored_at = destinations.into(),
+        Some(failure) => run_result.result = Err(failure),
+        None => run_result.stored_at = destinations.into(),
     }
 }
 
 impl OutputWrite {
-    /// Returns whether the master has to fetch the file now.
+    /// Moves from `Relay` to `Write`. Returns `true` if it did, in which case the caller must fetch
+    /// the file.
     fn begin_relay(&mut self) -> bool {
         let is_due = self.step == Step::Relay;
         if is_due {
@@ -372,16 +379,16 @@ impl OutputWrite {
             _ if is_at_source => Step::Write,
             (_, Err(NoContents)) if !self.write.sender_has_file => Step::Relay,
             // These failures are transient or end with the attempt, so retries are not limited.
-            (step, Err(why @ (NoSite | NoContents))) => {
-                (self.not_before, self.last_failure) = (now + WAIT_INTERVAL, Some(why));
-                if why == NoContents { Step::Relay } else { step }
+            (step, Err(cause @ (NoSite | NoContents))) => {
+                (self.not_before, self.last_failure) = (now + WAIT_INTERVAL, Some(cause));
+                if cause == NoContents { Step::Relay } else { step }
             }
-            (step, Err(why @ (NoRoom | Storage | CacheFull)))
+            (step, Err(cause @ (NoRoom | Storage | CacheFull)))
                 if self.tries + 1 < WRITE_TRIES_MAX =>
             {
                 self.tries += 1;
                 (self.not_before, self.last_failure) =
-                    (now + Span::secs(1 << self.tries), Some(why));
+                    (now + Span::secs(1 << self.tries), Some(cause));
                 step
             }
             (_, result) => Step::Ended(result.map(drop)),

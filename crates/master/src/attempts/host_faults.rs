@@ -1,5 +1,5 @@
-//! Moves a task that failed immediately to another worker or site, if the scheduler suspects the
-//! host (S2).
+//! Retries a task on another worker or site if it failed immediately and the scheduler suspects the
+//! host. A faulty host must not fail a task that another host could run (guarantee S2).
 
 use muster_proto::Time;
 use muster_proto::outcome::MOVED;
@@ -24,7 +24,7 @@ impl Attempts {
     ) -> bool {
         let (state, leases) = (journal.state(), &mut self.leases);
         let (key, task, attempt_no) = (run.attempt.key, run.task(), run.attempt.attempt_no);
-        let Some((template, open)) = state.described(task) else {
+        let Some((template, open_task)) = state.described(task) else {
             return false;
         };
         let scope = if leases.stopping.contains(task) {
@@ -32,13 +32,13 @@ impl Attempts {
         } else {
             MoveScope::Project
         };
-        let judged = HostRun {
+        let host_run = HostRun {
             ran: &run.ran,
             template,
-            body: &open.body,
+            body: &open_task.body,
             scope,
         };
-        let verdict = leases.sched.judge_host(now, key, judged);
+        let verdict = leases.sched.judge_host(now, key, host_run);
         let (HostVerdict::Move, Err(failure)) = (verdict, &run.ran.result) else {
             return false;
         };

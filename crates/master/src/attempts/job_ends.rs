@@ -1,5 +1,5 @@
-//! Handles tasks that were interrupted by the end of a batch job: requests a larger job, or fails
-//! the task (S2).
+//! Handles tasks that were interrupted because their worker's batch job ended. The master requests
+//! a larger job, and fails a task that no job can finish (guarantee S2).
 //!
 //! ```text
 //!         uses up a job                            uses up a job                no worker has more
@@ -8,9 +8,12 @@
 //! ```
 //!
 //! A task "uses up" a job if it had most of the job's time, or had the job's memory to itself, and
-//! saved no new checkpoint. A task that had less is first retried on a worker with more left. An
-//! in-place task only causes a warning, because it may keep checkpoints that Muster cannot see. The
-//! counts are not in the journal, so a restart of the master costs the task two more jobs.
+//! saved no new checkpoint. A task that had less is first retried on a worker with more time or
+//! memory. The higher requirement is stored in a *variant*, a modified copy of the task's template.
+//!
+//! An in-place task, which runs in the user's own directory, only causes a warning, because it may
+//! keep checkpoints that Muster cannot see. The counts are not journaled, so a master restart costs
+//! the task two more jobs.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +33,7 @@ use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect};
 
-/// The attempts that jobs have cut short, and the tasks that have used up whole jobs.
+/// The attempts that were interrupted by a job's end, and the tasks that have used up whole jobs.
 #[derive(Debug, Default)]
 pub(crate) struct CutTasks {
     /// Tracks how the jobs of directly connected workers end.
@@ -75,7 +78,7 @@ enum NextJob {
 }
 
 impl CutTasks {
-    /// Notes the attempts that a job has cut short.
+    /// Queues the attempts that a job's end has interrupted.
     pub fn add(&mut self, frame: JobEnded) {
         let loss = if frame.was_announced {
             Loss::Evicted
@@ -116,24 +119,24 @@ impl CutTasks {
         (self.workers).note_departure(now, link, departure, children, sched, describe);
     }
 
-    /// Forgets a task that has its outcome.
+    /// Stops tracking a task that has finished.
     pub fn remove(&mut self, task: TaskId) {
         self.outlasting.remove(&task);
     }
 
     /// Returns the job that a task has used up, if it waits for a larger one.
     pub fn outgrown_job(&self, task: TaskId) -> Option<JobEnd> {
-        let known = self.outlasting.get(&task)?;
-        (known.next != NextJob::Same).then_some(known.job)
+        let exhausted = self.outlasting.get(&task)?;
+        (exhausted.next != NextJob::Same).then_some(exhausted.job)
     }
 
     /// Returns a warning about the first task that has used up a job and saved nothing since.
     pub fn notes<'a>(&'a self, state: &'a DurableState) -> impl Iterator<Item = NoteKind> + 'a {
         let stalled = (self.outlasting.iter())
-            .filter(|(task, known)| state.saved_time(**task) == known.saved);
-        stalled.take(1).map(|(task, known)| NoteKind::OutlastsJob {
+            .filter(|(task, exhausted)| state.saved_time(**task) == exhausted.saved);
+        stalled.take(1).map(|(task, exhausted)| NoteKind::OutlastsJob {
             task: *task,
-            job: known.job,
+            job: exhausted.job,
             is_in_place: is_in_place(state, *task),
         })
     }
@@ -151,21 +154,22 @@ impl CutTasks {
     }
 
     /// Counts a job that a task has used up, and returns the job that it gets next.
-    fn count(&mut self, state: &DurableState, cut: &PendingCut) -> NextJob {
-        let CutAttempt { task, saved, .. } = cut.attempt;
+    fn count(&mut self, state: &DurableState, interruption: &PendingCut) -> NextJob {
+        let CutAttempt { task, saved, .. } = interruption.attempt;
         let earlier = self.outlasting.get(&task);
         let earlier =
-            earlier.filter(|earlier| earlier.saved == saved && earlier.job.cause == cut.end.cause);
-        // A worker that does not know its time limit always appears to have more time.
-        let is_comparable = cut.was_foreseen || cut.end.cause == JobEndCause::Memory;
+            earlier.filter(|earlier| earlier.saved == saved && earlier.job.cause == interruption.end.cause);
+        // Look for a larger job only if sizes can be compared. A worker that does not know its time
+        // limit would always appear to have more time.
+        let is_comparable = interruption.was_foreseen || interruption.end.cause == JobEndCause::Memory;
         let next = match earlier.map(|earlier| earlier.next) {
             _ if is_in_place(state, task) => NextJob::Same,
-            None if cut.may_grow => NextJob::Requested,
+            None if interruption.may_grow => NextJob::Requested,
             None => NextJob::Same,
             Some(_) if is_comparable => NextJob::Offered,
             Some(_) => NextJob::None,
         };
-        let job = cut.end;
+        let job = interruption.end;
         self.outlasting
             .insert(task, Outlasting { job, saved, next });
         self.next_check = Time(0);
@@ -174,8 +178,8 @@ impl CutTasks {
 }
 
 impl Attempts {
-    /// Handles the ended attempts that a job cut short. Returns the outcomes of the tasks that no
-    /// job can finish.
+    /// Processes the interrupted attempts whose leases have ended. Returns the outcomes of the
+    /// tasks that no job can finish.
     pub fn handle_job_ends(
         &mut self,
         now: Time,
@@ -188,19 +192,19 @@ impl Attempts {
             cut_tasks.add(frame);
         }
         let mut outcomes = Vec::new();
-        for cut in std::mem::take(&mut cut_tasks.pending) {
+        for interruption in std::mem::take(&mut cut_tasks.pending) {
             let CutAttempt {
                 task, attempt_no, ..
-            } = cut.attempt;
+            } = interruption.attempt;
             let current = self
                 .leases
                 .tasks
                 .stage_of(task)
                 .and_then(|stage| stage.attempt());
             if current.is_some_and(|(current, _)| current == attempt_no) {
-                self.queues.cut_tasks.pending.push(cut);
+                self.queues.cut_tasks.pending.push(interruption);
             } else if journal.state().open.contains_key(&task) {
-                outcomes.extend(self.handle_cut_attempt(now, journal, &cut, out));
+                outcomes.extend(self.handle_cut_attempt(now, journal, &interruption, out));
             }
         }
         outcomes.extend(self.check_outlasting(now, journal.state(), pools));
@@ -212,49 +216,51 @@ impl Attempts {
         &mut self,
         now: Time,
         journal: &MasterJournal,
-        cut: &PendingCut,
+        interruption: &PendingCut,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
-        let (state, task, end) = (journal.state(), cut.attempt.task, cut.end);
-        let event = TaskEvent::JobEnded(cut.attempt.attempt_no, Box::new(end));
+        let (state, task, end) = (journal.state(), interruption.attempt.task, interruption.end);
+        let event = TaskEvent::JobEnded(interruption.attempt.attempt_no, Box::new(end));
         self.leases.history.add(now, task, event);
-        if state.saved_time(task) > cut.attempt.saved {
+        if state.saved_time(task) > interruption.attempt.saved {
             return None;
         }
-        self.leases.counts.explain_loss(cut.loss, end.cause);
-        let run_time = cut.attempt.run_time;
+        self.leases.counts.explain_loss(interruption.loss, end.cause);
+        let run_time = interruption.attempt.run_time;
         let next = match end.cause {
             JobEndCause::Preempted | JobEndCause::NodeFailure => return None,
             JobEndCause::TimeLimit if run_time < quarters(end.time, 1) => return None,
             JobEndCause::TimeLimit if run_time < quarters(end.time, 3) => {
                 let need = TimeNeed::Preferred(rounded_down(run_time));
-                self.change_variant(state, task, |difference| {
-                    difference.time_need = difference.time_need.max(Some(need))
+                self.change_variant(state, task, |settings| {
+                    settings.time_need = settings.time_need.max(Some(need))
                 });
                 return None;
             }
-            // It is not known which task used up the memory, so fewer tasks share the next job.
-            JobEndCause::Memory if cut.running > 1 => {
-                let share = (end.memory_bytes / u64::from(cut.running / 2)) >> 20 << 20;
-                self.change_variant(state, task, |difference| {
-                    difference.resources.memory_bytes =
-                        difference.resources.memory_bytes.max(share);
+            // The culprit is unknown, so raise each task's memory request until only half as many
+            // tasks fit in a job.
+            JobEndCause::Memory if interruption.running > 1 => {
+                let share = (end.memory_bytes / u64::from(interruption.running / 2)) >> 20 << 20;
+                self.change_variant(state, task, |settings| {
+                    settings.resources.memory_bytes =
+                        settings.resources.memory_bytes.max(share);
                 });
                 return None;
             }
-            JobEndCause::TimeLimit | JobEndCause::Memory => self.queues.cut_tasks.count(state, cut),
+            JobEndCause::TimeLimit | JobEndCause::Memory => self.queues.cut_tasks.count(state, interruption),
         };
         self.ask_for(state, task, end, next);
-        // The task may have started in another job of the same size before the cause was known.
+        // The task may already have restarted in another job of the same size. Cancel that attempt
+        // if the task needs a larger job.
         let (attempt_no, child) = self.leases.tasks.lease_of(task)?;
         if next == NextJob::Same {
             return None;
         }
         self.leases.end_speculative_run(state.key(task));
         self.leases.cancel_at(child, state.key(task));
-        let given_up = self.lose_attempt(now, journal, task, Loss::Evicted, out);
+        let outcome = self.lose_attempt(now, journal, task, Loss::Evicted, out);
         self.leases.tasks.or_default(task).closed = Some(attempt_no);
-        given_up
+        outcome
     }
 
     /// Lets tasks retry in a job of the same size if their pools cannot start a larger job. Returns
@@ -271,72 +277,73 @@ impl Attempts {
         }
         cut_tasks.next_check = now + CHECK_INTERVAL;
         let mut outcomes = Vec::new();
-        for (task, known) in cut_tasks.outlasting.clone() {
+        for (task, exhausted) in cut_tasks.outlasting.clone() {
             let (key, sched) = (state.key(task), &mut self.leases.sched);
             let Some(kind) = sched
                 .kind_of_waiting(key)
-                .filter(|_| known.next != NextJob::Same)
+                .filter(|_| exhausted.next != NextJob::Same)
             else {
                 continue;
             };
-            if known.next != NextJob::None && sched.can_run(key) {
+            if exhausted.next != NextJob::None && sched.can_run(key) {
                 continue;
             }
             let is_refused =
                 || (pools.notes().iter()).any(|note| note.tasks.is_some() && note.concerns(&kind));
-            if known.next != NextJob::Requested {
+            if exhausted.next != NextJob::Requested {
                 sched.forget(key);
                 let attempts = self.leases.tasks.or_default(task).begun_attempts();
-                let kind = OutcomeKind::GivenUp(Failure::OutlastsJobs(known.job));
+                let kind = OutcomeKind::GivenUp(Failure::OutlastsJobs(exhausted.job));
                 outcomes.push(outcome_without_site(task, kind, attempts));
             } else if is_refused() {
                 let next = NextJob::Same;
-                (self.queues.cut_tasks.outlasting).insert(task, Outlasting { next, ..known });
-                self.ask_for(state, task, known.job, next);
+                (self.queues.cut_tasks.outlasting).insert(task, Outlasting { next, ..exhausted });
+                self.ask_for(state, task, exhausted.job, next);
             }
         }
         outcomes
     }
 
-    /// Makes the next attempt at a task need a job like `used`, or a larger one.
-    fn ask_for(&mut self, state: &DurableState, task: TaskId, used: JobEnd, next: NextJob) {
-        self.change_variant(state, task, |difference| {
-            if used.cause == JobEndCause::Memory {
-                difference.resources.memory_bytes = match next {
-                    NextJob::Same | NextJob::None => used.memory_bytes,
-                    NextJob::Requested => used.memory_bytes.saturating_mul(2),
-                    NextJob::Offered => used.memory_bytes.saturating_add(used.memory_bytes / 8),
+    /// Sets a task's requirements so that its next attempt gets a job as large as `last_job`, or
+    /// larger, depending on `next`.
+    fn ask_for(&mut self, state: &DurableState, task: TaskId, last_job: JobEnd, next: NextJob) {
+        self.change_variant(state, task, |settings| {
+            if last_job.cause == JobEndCause::Memory {
+                settings.resources.memory_bytes = match next {
+                    NextJob::Same | NextJob::None => last_job.memory_bytes,
+                    NextJob::Requested => last_job.memory_bytes.saturating_mul(2),
+                    NextJob::Offered => last_job.memory_bytes.saturating_add(last_job.memory_bytes / 8),
                 };
             } else if next == NextJob::Same {
-                // The task fails if it uses up this job too, so it must get nearly all of its time.
-                let nearly_all = used.time - Span(used.time.0 / 32).max(LATE_START);
-                difference.time_need = Some(TimeNeed::Preferred(
-                    whole_minutes(nearly_all).max(rounded_down(quarters(used.time, 3))),
+                // Ask for nearly the whole job, because the task fails if it uses up this one too.
+                let nearly_all = last_job.time - Span(last_job.time.0 / 32).max(LATE_START);
+                settings.time_need = Some(TimeNeed::Preferred(
+                    whole_minutes(nearly_all).max(rounded_down(quarters(last_job.time, 3))),
                 ));
             } else {
-                // The margin keeps an equal job whose worker started slightly faster from seeming
-                // longer.
-                let span = rounded_down(quarters(used.time, 5) + START_SPREAD);
-                difference.time_need = Some(TimeNeed::Required(span));
+                // Add a margin, so that an equal job whose worker started slightly faster does not
+                // count as longer.
+                let span = rounded_down(quarters(last_job.time, 5) + START_SPREAD);
+                settings.time_need = Some(TimeNeed::Required(span));
             }
         });
     }
 
-    /// Changes the variant of an open task. A waiting task moves to the new variant's queue.
+    /// Changes an unfinished task's variant. A queued task moves to the new variant's queue.
     fn change_variant(
         &mut self,
         state: &DurableState,
         task: TaskId,
         change: impl FnOnce(&mut Difference),
     ) {
-        let Some((submitted, open)) = state.described(task) else {
+        let Some((submitted, open_task)) = state.described(task) else {
             return;
         };
         let Attempts { leases, queues } = self;
-        let own = leases.tasks.variant_of(task);
-        let mut difference = queues.variants.difference_of(own, open.template, submitted);
-        change(&mut difference);
-        let variant = (queues.variants).variant_of(state, open.template, submitted, difference);
+        let current_variant = leases.tasks.variant_of(task);
+        let mut settings = queues.variants.difference_of(current_variant, open_task.template, submitted);
+        change(&mut settings);
+        let variant = (queues.variants).variant_of(state, open_task.template, submitted, settings);
         leases.tasks.or_default(task).variant = Some(variant);
         let key = state.key(task);
         if leases.sched.first_in_queue(key).is_some() {
@@ -355,17 +362,17 @@ fn quarters(span: Span, count: u64) -> Span {
     Span((span.0 / 4).saturating_mul(count))
 }
 
-/// Returns a span with four significant bits, so that the tasks of similar jobs share a variant.
+/// Rounds a span down to four significant bits, so that tasks from similar jobs share a variant.
 fn rounded_down(span: Span) -> Span {
-    let dropped = span.0.checked_ilog2().unwrap_or(0).saturating_sub(3);
-    Span(span.0 >> dropped << dropped)
+    let dropped_bits = span.0.checked_ilog2().unwrap_or(0).saturating_sub(3);
+    Span(span.0 >> dropped_bits << dropped_bits)
 }
 
 fn whole_minutes(span: Span) -> Span {
     Span(span.0 - span.0 % Span::secs(60).0)
 }
 
-/// How long a job is considered fresh after its start, however short its time limit.
+/// A task that starts within this time of a job's start counts as having had the whole job.
 const LATE_START: Span = Span::secs(60);
 /// The interval between checks of the tasks that wait for larger jobs.
 const CHECK_INTERVAL: Span = Span::secs(1);

@@ -1,4 +1,7 @@
-//! Leases: hands tasks to children, and takes them back.
+//! Leases tasks to children (workers and foremen), and stops or cancels their attempts.
+//!
+//! An *open* task has no outcome yet. A task is *leased ahead* if a site holds it while its
+//! predecessors are unfinished. A *variant* is a copy of a template with adjusted resources.
 
 use std::collections::BTreeMap;
 
@@ -29,12 +32,12 @@ use crate::views::event_log::log_started;
 use crate::views::history::{TaskEvent, TaskHistory};
 use crate::{DurableState, Effect, MasterEvent, OpenTask};
 
-/// Where each task is, and the children that hold them.
+/// The stage of each task, the scheduler, and the children that hold the leases.
 #[derive(Debug)]
 pub(crate) struct Leases {
     pub sched: Scheduler,
     pub children: ChildRegistry,
-    /// The frames to send to children at the end of the turn.
+    /// The frames to send to children on the next tick.
     pub outbox: Outbox,
     pub arrivals: Arrivals,
     pub writes: DataWrites,
@@ -112,28 +115,30 @@ impl Leases {
         let mut batches: BTreeMap<ChildId, Vec<Assigned>> = BTreeMap::new();
         for placement in placements {
             let (task, child) = (placement.key.task, placement.child);
-            // A task with a checkpoint tries its lost inputs first: a cache may still have them.
+            // Switch to inputs that were recomputed after being lost, unless the task has a
+            // checkpoint. Such a task tries its original inputs first, because a cache may still
+            // have them.
             let state = journal.state();
             if !state.recomputed.is_empty() && state.saved_time(task) == Span::ZERO {
                 update_inputs(journal, &self.tasks, task, out);
             }
             let state = journal.state();
-            // Any successors that are leased ahead depend on an earlier attempt at this task.
+            // Withdraw successors that are leased ahead, because they depend on an earlier attempt.
             self.withdraw_successors(state, task);
             if dependents.is_awaited(task) {
                 self.ahead.add_leader(task);
             }
-            let Some(open) = state.open.get(&task) else {
+            let Some(open_task) = state.open.get(&task) else {
                 continue;
             };
             let attempt_no = self.number_lease(state, task, child);
             let live = self.tasks.or_default(task);
-            live.clock = RunClock::start(now, open.body.saved_time());
+            live.clock = RunClock::start(now, open_task.body.saved_time());
             live.stage = TaskStage::Leased { attempt_no, child };
             self.counts.add_lease();
             self.history
                 .add(now, task, TaskEvent::Leased(attempt_no, child));
-            let assigned = self.assigned(variants, state.attempt(task, attempt_no), open);
+            let assigned = self.assigned(variants, state.attempt(task, attempt_no), open_task);
             batches.entry(child).or_default().push(assigned);
         }
         for (child, tasks) in batches {
@@ -149,14 +154,14 @@ impl Leases {
         &self,
         variants: &Variants,
         attempt: AttemptId,
-        open: &OpenTask,
+        open_task: &OpenTask,
     ) -> Assigned {
         let variant = if variants.is_empty() {
             None
         } else {
             self.sched.template_of(attempt.key)
         };
-        let mut body = open.body.clone();
+        let mut body = open_task.body.clone();
         if let moves @ 1.. = self.sched.moves_of(attempt.key) {
             body.progress.get_or_insert_default().moves = moves;
         }
@@ -170,8 +175,8 @@ impl Leases {
             task: attempt.key.task,
             attempt_no: attempt.attempt_no,
             template: variant
-                .filter(|variant| variants.origin(*variant) == open.template)
-                .unwrap_or(open.template),
+                .filter(|variant| variants.origin(*variant) == open_task.template)
+                .unwrap_or(open_task.template),
             body,
         }
     }
@@ -189,10 +194,10 @@ impl Leases {
         variants.record_numbers(journal, out);
         let state = journal.state();
         let is_foreman = self.sched.is_foreman(child);
-        let numbers = tasks.iter().map(|task| task.task);
+        let task_ids = tasks.iter().map(|task| task.task);
         let assignment = Assignment {
             usage_elsewhere: self.sched.usage_elsewhere(state.master, child),
-            scarce: numbers
+            scarce: task_ids
                 .filter(|task| is_foreman && self.sched.is_scarce(state.key(*task)))
                 .collect(),
             master: state.master,
@@ -208,9 +213,9 @@ impl Leases {
                 .or_else(|| variants.get(task.template))
                 .map(|template| for_children(template, self.sched.project_resources()))
         };
-        let after = journal.position().assign_after();
+        let gate_lsn = journal.position().assign_after();
         self.children
-            .assign(child, assignment, template_of, after, out);
+            .assign(child, assignment, template_of, gate_lsn, out);
     }
 
     /// Records that a child may hold leases, before its first task is sent. After a restart,
@@ -245,7 +250,7 @@ impl Leases {
         }
     }
 
-    /// Cancels an attempt, so that no later inventory on this link brings it back.
+    /// Cancels an attempt, and remembers not to adopt it if the child lists it again on this link.
     pub(super) fn refuse(&mut self, state: &DurableState, link: LinkId, attempt: AttemptId) {
         if state.open.contains_key(&attempt.key.task) {
             self.refused.add(link, attempt);
@@ -263,7 +268,8 @@ impl Leases {
         else {
             return false;
         };
-        // Work that a task saves before its predecessors have outcomes may never be accepted.
+        // Do not stop a task gracefully while its predecessors are open, because the work that it
+        // saves may never be accepted.
         if self.stopping.contains(task) || state.is_dependent(task) {
             return false;
         }
@@ -274,12 +280,14 @@ impl Leases {
         true
     }
 
-    /// Takes the open tasks that were told to exit, and whose attempts are lost or late.
+    /// Takes the open tasks that were told to exit, and whose attempts were lost or did not exit in
+    /// time.
     pub fn take_stopped(&mut self, now: Time, state: &DurableState) -> Vec<TaskId> {
         self.stopping.take_finished(now, state, &self.tasks)
     }
 
-    /// Releases the state of a stage that holds no slot. Returns the stage's attempt and child.
+    /// Cleans up after a task leaves the `Ahead` or `Arriving` stage. Returns the stage's attempt
+    /// and child, if it has them.
     pub(super) fn end_stage(
         &mut self,
         state: &DurableState,
@@ -305,8 +313,8 @@ impl Leases {
     /// Cleans up after a result has been downloaded or is no longer wanted.
     pub(super) fn end_arrival(&mut self, attempt: AttemptId, result: &ArrivingResult) {
         let key = attempt.key;
-        if let Some(copy) = self.sched.end_speculative_run(key)
-            && let Some(link) = self.children.link_of(copy)
+        if let Some(speculative_child) = self.sched.end_speculative_run(key)
+            && let Some(link) = self.children.link_of(speculative_child)
         {
             self.outbox.cancel(link, attempt);
         }
@@ -353,8 +361,8 @@ impl Leases {
             "arriving results are counted"
         );
         assert_eq!(ahead, self.ahead.len(), "leases ahead are counted");
-        let counted = self.sched.counts().leased;
-        assert_eq!(leased, counted, "only open tasks are leased");
+        let scheduler_leased = self.sched.counts().leased;
+        assert_eq!(leased, scheduler_leased, "only open tasks are leased");
     }
 }
 

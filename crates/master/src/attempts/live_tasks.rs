@@ -1,4 +1,5 @@
-//! The stage and the counters of each open task that was tried in this epoch.
+//! In-memory state for each open (unfinished) task that has been attempted in this epoch, that is,
+//! since the master last started: its stage and its attempt counters.
 
 use muster_proto::{AttemptId, AttemptNo, Epoch, TaskId, TemplateId};
 use muster_sched::{ArrivingResult, ChildId, RunClock, SeqMap};
@@ -6,26 +7,26 @@ use muster_sched::{ArrivingResult, ChildId, RunClock, SeqMap};
 use crate::DurableState;
 use crate::attempts::suspects::WorkerEnds;
 
-/// The live tasks. Only `attempts` changes them.
+/// The in-memory task states by task id. Only the `attempts` module changes them.
 #[derive(Debug, Default)]
 pub(crate) struct LiveTasks(SeqMap<TaskId, LiveTask>);
 
-/// The live state of an open task. A task without one has not been tried in this epoch.
+/// The in-memory state of an open task. It is created when the task is first attempted.
 #[derive(Debug, Default)]
 pub(crate) struct LiveTask {
     /// Attempts leased in this epoch.
     pub attempts: u32,
-    /// How many of `attempts` were numbered before the task's last update.
+    /// How many of `attempts` were created before the task's options were last updated.
     pub outdated_attempts: u32,
-    /// The cores of the last outdated attempt, in thousandths.
+    /// The millicores of the last outdated attempt.
     pub outdated_cores_milli: u32,
     /// How many of `attempts` a child returned without starting them.
     pub returned: u32,
     /// Runs that a site has started without the master, and that `attempts` does not include.
     pub site_runs: u8,
-    /// The template variant that the task uses because an earlier attempt lacked a resource.
+    /// The adjusted template that the task uses because an earlier attempt ran out of a resource.
     pub variant: Option<TemplateId>,
-    /// Attempts in a row that asked to be continued and saved nothing.
+    /// The number of consecutive attempts that requested a restart without saving a checkpoint.
     pub stalls: u8,
     /// The run time of the leased attempt.
     pub clock: RunClock,
@@ -44,10 +45,10 @@ pub(crate) struct LiveTask {
 /// Where an open task currently is.
 #[derive(Debug, Default)]
 pub(crate) enum TaskStage {
-    /// In the scheduler's queue, or kept from it until recovery is over.
+    /// In the scheduler's queue, or waiting to enter it while the master recovers from a restart.
     #[default]
     Ready,
-    /// Held by the site of its open predecessors, without a slot.
+    /// Leased in advance to the site that runs its unfinished predecessors. It has no slot yet.
     Ahead {
         attempt_no: AttemptNo,
         child: ChildId,
@@ -57,7 +58,8 @@ pub(crate) enum TaskStage {
         attempt_no: AttemptNo,
         child: ChildId,
     },
-    /// Ended at a child. The files of its result are being fetched, or its predecessors are open.
+    /// A child has reported a result. Its files are being fetched, or it waits for the outcomes of
+    /// the task's predecessors.
     Arriving {
         attempt_no: AttemptNo,
         result: Box<ArrivingResult>,
@@ -96,12 +98,12 @@ impl LiveTasks {
         }
     }
 
-    /// Whether this attempt is its task's current lease, and `child` holds it.
+    /// Returns whether this attempt is its task's current lease, and `child` holds it.
     pub fn is_leased(&self, attempt: AttemptId, child: ChildId) -> bool {
         self.lease_of(attempt.key.task) == Some((attempt.attempt_no, child))
     }
 
-    /// Whether `child` holds this attempt ahead, without a slot.
+    /// Returns whether `child` holds this attempt in the `Ahead` stage.
     pub fn is_leased_ahead(&self, attempt: AttemptId, child: ChildId) -> bool {
         self.stage_of(attempt.key.task).is_some_and(|stage| {
             matches!(stage, TaskStage::Ahead { .. })
@@ -109,8 +111,8 @@ impl LiveTasks {
         })
     }
 
-    /// Whether the master may have created this attempt with the task's current inputs. The master
-    /// counts the attempts of this epoch, but does not know the attempts of earlier epochs.
+    /// Returns whether a reported attempt could be one that the master created with the task's
+    /// current inputs. The check is looser for earlier epochs, whose attempt counts are not known.
     pub fn may_exist(&self, state: &DurableState, attempt: AttemptId) -> bool {
         let AttemptId { key, attempt_no } = attempt;
         let outdated = state.outdated.get(&key.task);
@@ -137,15 +139,15 @@ impl LiveTasks {
         attempt_no.epoch == state.epoch && attempt_no.n <= attempts
     }
 
-    /// Whether the attempt at a task has reported anything but success.
+    /// Returns whether the task's arriving result is a failure.
     pub fn has_failed(&self, task: TaskId) -> bool {
         self.reported_success(task) == Some(false)
     }
 
-    /// Whether all open predecessors of a task have reported their success.
+    /// Returns whether all open predecessors of a task have reported success.
     pub fn have_reported(&self, state: &DurableState, task: TaskId) -> bool {
-        let mut awaited = state.awaited_by(task).iter();
-        awaited.all(|predecessor| self.reported_success(*predecessor) == Some(true))
+        let mut predecessors = state.awaited_by(task).iter();
+        predecessors.all(|predecessor| self.reported_success(*predecessor) == Some(true))
     }
 
     fn reported_success(&self, task: TaskId) -> Option<bool> {
@@ -208,9 +210,9 @@ impl LiveTask {
 
     /// Returns the number of attempts that a child may have begun.
     pub fn begun_attempts(&self) -> u32 {
-        let waiting = matches!(self.stage, TaskStage::Ahead { .. });
+        let is_ahead = matches!(self.stage, TaskStage::Ahead { .. });
         self.attempts
-            .saturating_sub(self.returned + u32::from(waiting))
+            .saturating_sub(self.returned + u32::from(is_ahead))
             + u32::from(self.site_runs)
     }
 }

@@ -17,7 +17,8 @@ use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, LogEvent};
 
 impl Attempts {
-    /// Tells the suspect tracking about the tasks that a foreman lost together with a worker.
+    /// Records the tasks that a foreman lost together with a worker, in order to detect tasks that
+    /// crash their workers.
     pub fn note_lost_workers(
         &mut self,
         state: &DurableState,
@@ -25,13 +26,13 @@ impl Attempts {
         reports: &[AttemptReport],
     ) {
         let tasks = &mut self.leases.tasks;
-        let is_end = |report: &&AttemptReport| {
+        let is_worker_loss = |report: &&AttemptReport| {
             matches!(
                 report.end,
                 AttemptEnd::Lost(Loss::LinkLost | Loss::Forgotten)
             ) && tasks.is_leased(state.attempt(report.task, report.attempt_no), child)
         };
-        let lost = Vec::from_iter(reports.iter().filter(is_end).map(|report| report.task));
+        let lost = Vec::from_iter(reports.iter().filter(is_worker_loss).map(|report| report.task));
         self.queues.suspects.note_worker_end(tasks, lost);
     }
 
@@ -74,8 +75,8 @@ impl Attempts {
         None
     }
 
-    /// Ends the current attempt of a task without an outcome. The task goes back to its place in its
-    /// queue. Returns its outcome instead after too many losses.
+    /// Ends a task's current attempt as lost, and requeues the task at its old position. After too
+    /// many losses, returns a failed outcome instead.
     #[must_use]
     pub fn lose_attempt(
         &mut self,
@@ -90,7 +91,7 @@ impl Attempts {
         if leases.continue_with_speculative_run(now, key, loss) {
             return None;
         }
-        // A straggler that was told to vacate its slot is reported as evicted.
+        // The child reports an aborted straggler as evicted, so restore the real cause.
         let is_aborted = loss == Loss::Evicted && leases.sched.is_aborted(key);
         let loss = if is_aborted { Loss::FastAbort } else { loss };
         let live = leases.tasks.get_mut(task)?;
@@ -109,15 +110,16 @@ impl Attempts {
         let (attempt_no, child) = leases.end_stage(state, task, stage)?;
         if loss == Loss::NotServed {
             leases.sched.exclude(child, key);
-            // A site that does not see the directory has not started the program.
+            // Do not count this as an attempt for a task that runs in the user's directory, because
+            // a site that cannot see the directory never started the program.
             let was_refused =
                 attempt_no.epoch == state.epoch && super::job_ends::is_in_place(state, task);
             leases.tasks.or_default(task).returned += u32::from(was_refused);
         }
         leases.sched.note_loss(now, key, loss);
-        // Not `forget`: the scheduler remembers how often the task was aborted.
+        // Use `remove` instead of `forget`, so that the scheduler keeps the task's abort count.
         leases.sched.remove(key);
-        // A task that is returned because it is being cancelled is not repeated.
+        // Do not count or log a retry for a task that is being cancelled.
         if !leases.stopping.contains(task) {
             leases.counts.add_loss(loss);
             let cause = loss.as_str();
@@ -126,7 +128,8 @@ impl Attempts {
         leases
             .history
             .add(now, task, TaskEvent::Lost(attempt_no, loss));
-        // A dependent task is not given up, because its unconfirmed inputs may be the cause.
+        // Do not fail a task whose predecessors have no outcomes yet, because its unconfirmed
+        // inputs may have caused the losses.
         if is_exhausted && !state.is_dependent(task) {
             let kind = OutcomeKind::GivenUp(Failure::LostTooOften);
             return Some(outcome_without_site(task, kind, attempts));
@@ -148,24 +151,24 @@ impl Attempts {
         let (attempt_no, child) = leases.tasks.lease_of(task)?;
         let link = leases.children.link_of(child)?;
         let attempt = state.attempt(task, attempt_no);
-        let saves = state
+        let can_checkpoint = state
             .described(task)
             .is_some_and(|(template, _)| template.checkpoint);
-        if saves && leases.sched.is_capable(child, Capabilities::SNAPSHOTS) {
-            // The lease ends with the child's report.
+        if can_checkpoint && leases.sched.is_capable(child, Capabilities::SNAPSHOTS) {
+            // Let the task save a checkpoint. The lease ends when the child reports back.
             leases.outbox.vacate(link, attempt);
             return None;
         }
         leases.outbox.cancel(link, attempt);
-        let given_up = self.lose_attempt(now, journal, task, Loss::FastAbort, out);
+        let outcome = self.lose_attempt(now, journal, task, Loss::FastAbort, out);
         if let Some(live) = self.leases.tasks.get_mut(task) {
             live.closed = Some(attempt_no);
         }
-        given_up
+        outcome
     }
 
-    /// Requeues a task that a child has returned, for example after a recall. Returns whether the
-    /// loss was such a return.
+    /// Requeues a task that a child gave back unstarted, for example after a recall. Returns
+    /// `false` if `loss` is a real loss instead.
     fn take_back(
         &mut self,
         now: Time,
@@ -186,7 +189,7 @@ impl Attempts {
         if let Some(live) = leases.tasks.get_mut(task)
             && let TaskStage::Leased { attempt_no, .. } = std::mem::take(&mut live.stage)
         {
-            // Attempts of earlier epochs are not counted.
+            // The counters only cover this epoch, so there is nothing to undo for an older attempt.
             let is_counted = attempt_no.epoch == state.epoch;
             live.returned += u32::from(is_counted);
             if is_counted {
@@ -202,8 +205,8 @@ impl Attempts {
     }
 }
 
-/// Ends an attempt that could not get a site output. The task stays out of the queues until the
-/// file is available.
+/// Ends an attempt that could not fetch an input that an earlier task left at a site. The task
+/// stays out of the queues until the file is available.
 pub(crate) fn suspend_for_output(now: Time, leases: &mut Leases, run: &ReportedRun, file: FileRef) {
     let AttemptId { key, attempt_no } = run.attempt;
     leases.sched.remove_file(run.child, file);
@@ -214,7 +217,7 @@ pub(crate) fn suspend_for_output(now: Time, leases: &mut Leases, run: &ReportedR
     leases.history.add(now, key.task, event);
 }
 
-/// Returns the outcome of a task that the master ends itself.
+/// Builds an outcome that the master decided itself, without a result from a site.
 pub(crate) fn outcome_without_site(task: TaskId, kind: OutcomeKind, attempts: u32) -> Outcome {
     Outcome {
         task,

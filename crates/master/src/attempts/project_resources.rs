@@ -1,5 +1,5 @@
-//! The counted resources of the project. Only the master counts them, so children get templates
-//! without them.
+//! Project-wide counted resources, such as software licences. Only the master tracks their use, so
+//! they are removed from the templates that it sends to workers and foremen.
 
 use std::sync::Arc;
 
@@ -17,16 +17,16 @@ pub(crate) fn project_resources_note(sched: &Scheduler) -> Option<NoteKind> {
     })
 }
 
-/// Returns a template without the counted resources that the project has.
-pub(crate) fn for_children(template: &Arc<Template>, of_project: &Counted) -> Arc<Template> {
+/// Returns `template` without its requests for project-wide resources.
+pub(crate) fn for_children(template: &Arc<Template>, project_resources: &Counted) -> Arc<Template> {
     if template
         .counted
         .iter()
-        .all(|(name, _)| of_project.get(name) == 0)
+        .all(|(name, _)| project_resources.get(name) == 0)
     {
         return Arc::clone(template);
     }
-    let (_, counted) = template.counted.split_by(of_project);
+    let (_, counted) = template.counted.split_by(project_resources);
     Arc::new(Template {
         counted,
         ..Template::clone(template)

@@ -1,4 +1,8 @@
-//! Puts tasks into the scheduler's queues: chooses the queue, and holds tasks back that must wait.
+//! Puts open (unfinished) tasks into the scheduler's queues, and holds back those that must wait.
+//!
+//! Each queue belongs to a *class* of tasks with equal requirements. A *variant* is a copy of a
+//! template with adjusted resources. A *second try* reruns a task with more of a resource that it
+//! exhausted. A *suspect* is a task that may have crashed its workers; suspects run one at a time.
 
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{Outcome, RunResult};
@@ -29,7 +33,7 @@ pub(crate) struct Queues {
     pub variants: Variants,
     pub classes: TemplateClasses,
     pub cut_tasks: CutTasks,
-    /// The tasks that would be in a queue if they were not held.
+    /// Tasks that are ready to run but that a user has put on hold.
     pub held: TaskSet,
     pub(super) second_tries: SecondTries,
     pub(super) recovery: Option<RecoveryWait>,
@@ -53,15 +57,16 @@ impl Queues {
         }
     }
 
-    /// Keeps the journal's open tasks out of the queues until the children have sent inventories.
+    /// Starts recovery after a restart: open tasks stay out of the queues until the children have
+    /// listed the attempts that they still hold.
     pub fn begin_recovery(&mut self, now: Time, state: &DurableState, children: &ChildRegistry) {
         self.recovery = RecoveryWait::of(now, state, children);
     }
 
-    /// Waits longer for the inventories after a restart.
-    pub fn extend_recovery(&mut self, more: muster_proto::Span) {
+    /// Extends the time that recovery waits for the children.
+    pub fn extend_recovery(&mut self, extension: muster_proto::Span) {
         if let Some(recovery) = &mut self.recovery {
-            recovery.awaited.extend(more);
+            recovery.awaited.extend(extension);
         }
     }
 
@@ -81,13 +86,13 @@ impl Queues {
         &self.too_large
     }
 
-    /// Whether recovery keeps `task` out of its queue. A child may still hold an attempt at the
-    /// task, even if another attempt was just lost.
+    /// Returns whether recovery keeps `task` out of its queue. A child may still hold an attempt at
+    /// the task, even if another attempt was just lost.
     pub fn is_recovering(&self, task: TaskId) -> bool {
         self.recovery().is_some_and(|recovery| recovery.holds(task))
     }
 
-    /// Notes that workers have come or gone.
+    /// Marks the second tries for re-evaluation, because workers have joined or left.
     pub fn note_workers_changed(&mut self) {
         self.second_tries.mark_stale();
     }
@@ -112,12 +117,13 @@ impl Queues {
         task: TaskId,
         avoid: Option<ChildId>,
     ) {
-        // A late result or an inventory may have given the task an attempt while it was held back.
+        // Skip a task that got an attempt while it was held back, through a late result or a
+        // reconnecting child.
         if !matches!(leases.tasks.stage_of(task), None | Some(TaskStage::Ready)) {
             return;
         }
         leases.withdraw_successors(state, task);
-        // `dependents` queues the task when its predecessors have ended.
+        // Skip a task with unfinished predecessors. `dependents` queues it when they finish.
         if state.is_dependent(task) {
             return;
         }
@@ -148,7 +154,7 @@ impl Queues {
         }
     }
 
-    /// Returns the scheduler's class of the next attempt at an open task.
+    /// Returns the scheduler class for an open task's next attempt.
     pub(super) fn class_for(
         &mut self,
         state: &DurableState,
@@ -202,25 +208,25 @@ impl Queues {
         state: &DurableState,
         leases: &mut Leases,
         template: TemplateId,
-        ran: &RunResult,
+        run_result: &RunResult,
     ) {
-        let Some(category) = self.variants.note_usage(state, template, ran) else {
+        let Some(category) = self.variants.note_usage(state, template, run_result) else {
             return;
         };
         let workers = self.workers(&leases.sched, &leases.children);
         for (origin, resources) in self.variants.choose_allocations(state, workers, &category) {
-            let waiting = self.classes.get(self.variants.first(origin));
+            let old_class = self.classes.get(self.variants.first(origin));
             if let Some(first) = self.variants.set_first_allocation(state, origin, resources)
                 && let (Some(from), Some(to)) =
-                    (waiting, self.class_of(state, &mut leases.sched, first))
+                    (old_class, self.class_of(state, &mut leases.sched, first))
             {
                 leases.sched.move_waiting(from, to);
             }
         }
     }
 
-    /// Requeues a bounded number of recovered tasks, once all inventories have arrived or timed
-    /// out. Returns whether recovery made progress.
+    /// Requeues a bounded number of recovered tasks, once all children have reported or timed out.
+    /// Returns whether recovery made progress.
     pub fn release_recovered(
         &mut self,
         now: Time,
@@ -237,7 +243,8 @@ impl Queues {
         }
         let released = recovery.take_next(journal.state());
         if released.is_empty() {
-            // Children that never reconnected lose their leases, so the next start skips them.
+            // Record that children that never reconnected hold no leases, so that the next restart
+            // does not wait for them.
             for peer in recovery.awaited.absent(&leases.children) {
                 journal.record(MasterEvent::Cleared(peer), out);
             }
@@ -257,7 +264,7 @@ impl Queues {
                 leases.reserves.withdraw(state, task);
             }
         }
-        // The journal does not say when the last task with `--delay` has started.
+        // Wait a full `--delay` interval, because the time of the last start is not journaled.
         leases.sched.begin_intervals(now);
         true
     }
@@ -286,11 +293,11 @@ impl Queues {
     pub fn refit_second_tries(&mut self, state: &DurableState, leases: &mut Leases) {
         for task in self.second_tries.take_stale() {
             let key = state.key(task);
-            let queued = leases.sched.template_of(key);
-            let Some(queued) = queued.filter(|_| leases.sched.child_of(key).is_none()) else {
+            let queued_template = leases.sched.template_of(key);
+            let Some(queued_template) = queued_template.filter(|_| leases.sched.child_of(key).is_none()) else {
                 continue;
             };
-            if self.variant_for(state, leases, task) != Some(queued) {
+            if self.variant_for(state, leases, task) != Some(queued_template) {
                 leases.sched.remove(key);
                 self.requeue(state, leases, task, None);
             }

@@ -36,18 +36,19 @@ pub(crate) fn send_recall(
     tasks: &[TaskId],
     out: &mut Vec<Effect>,
 ) {
-    let attempt = |task: &TaskId| match leases.tasks.stage_of(*task)? {
+    let current_attempt = |task: &TaskId| match leases.tasks.stage_of(*task)? {
         TaskStage::Ahead { attempt_no, .. } | TaskStage::Leased { attempt_no, .. } => {
             Some((*task, *attempt_no))
         }
         TaskStage::Ready | TaskStage::Arriving { .. } => None,
     };
-    let attempts: Vec<_> = tasks.iter().filter_map(attempt).collect();
+    let attempts: Vec<_> = tasks.iter().filter_map(current_attempt).collect();
     let link = leases.children.link_of(child);
     if let Some(link) = link.filter(|_| !attempts.is_empty()) {
         let master = journal.state().master;
-        // The recall must not overtake the assignments.
-        let after = journal.position().assign_after();
-        out.push(send_after(after, link, Recall { master, attempts }));
+        // Wait for the same journal record as the assignments, so that the recall cannot overtake
+        // them.
+        let gate_lsn = journal.position().assign_after();
+        out.push(send_after(gate_lsn, link, Recall { master, attempts }));
     }
 }

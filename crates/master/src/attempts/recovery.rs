@@ -1,5 +1,6 @@
-//! Recovery after a restart: tasks of an earlier epoch wait until no child can still hold an
-//! attempt at them.
+//! Recovery after a master restart. Unfinished tasks stay out of the queue until every child that
+//! may hold leases has sent its inventory (the list of its attempts) or has timed out. This keeps a
+//! task that is still running from being started again.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,7 +13,7 @@ use muster_sched::{AwaitedInventories, ChildId, ChildRegistry};
 
 use crate::DurableState;
 
-/// The tasks of earlier epochs that are kept from the queue.
+/// Tracks the tasks from before the restart that are not requeued yet.
 #[derive(Debug)]
 pub(crate) struct RecoveryWait {
     /// The inventories that may list attempts at these tasks.
@@ -20,18 +21,18 @@ pub(crate) struct RecoveryWait {
     /// The last task that was requeued. Later tasks, up to `last`, are still waiting.
     cursor: TaskId,
     last: TaskId,
-    /// Children at which waiting tasks were lost, to be avoided.
+    /// For each waiting task that lost an attempt, the child to avoid when it is requeued.
     avoid: BTreeMap<TaskId, ChildId>,
 }
 
 impl RecoveryWait {
-    /// Returns the recovery needed after a start on `state`, or `None` if no task is open.
+    /// Starts recovery for `state`. Returns `None` if there are no unfinished tasks.
     pub fn of(now: Time, state: &DurableState, children: &ChildRegistry) -> Option<RecoveryWait> {
-        let graces = state
+        let grace_periods = state
             .lessees
             .iter()
             .map(|peer| children.site_grace(&peer.site));
-        let grace = graces.fold(FOREMAN_GRACE, Ord::max);
+        let grace = grace_periods.fold(FOREMAN_GRACE, Ord::max);
         let last = state.open.keys().next_back()?;
         let lessees = state.lessees.iter().cloned();
         Some(RecoveryWait {
@@ -42,20 +43,20 @@ impl RecoveryWait {
         })
     }
 
-    /// Whether a task is still kept from its queue.
+    /// Returns whether `task` is still kept out of its queue.
     pub fn holds(&self, task: TaskId) -> bool {
         self.cursor < task && task <= self.last
     }
 
-    /// Notes a child that a task avoids when it goes back to its queue.
+    /// Records that `task` should avoid `child` when it is requeued.
     pub fn avoid(&mut self, task: TaskId, child: Option<ChildId>) {
         self.avoid.extend(child.map(|child| (task, child)));
     }
 
-    /// Takes a bounded number of the tasks, each with a child to avoid.
+    /// Takes the next batch of tasks to requeue, each with the child to avoid, if any.
     pub fn take_next(&mut self, state: &DurableState) -> Vec<(TaskId, Option<ChildId>)> {
-        let rest = (Bound::Excluded(self.cursor), Bound::Included(self.last));
-        let waiting = state.open.range(rest).take(PLACEMENTS_PER_CALL_MAX);
+        let remaining = (Bound::Excluded(self.cursor), Bound::Included(self.last));
+        let waiting = state.open.range(remaining).take(PLACEMENTS_PER_CALL_MAX);
         let released = Vec::from_iter(waiting.map(|(task, _)| (task, self.avoid.remove(&task))));
         if let Some((task, _)) = released.last() {
             self.cursor = *task;

@@ -1,11 +1,13 @@
-//! Gives each site a reserve: waiting tasks that it may start while the master is away (F8).
+//! Gives each site a reserve: waiting tasks, called entries, that it may start while the master is
+//! unreachable (guarantee F8).
 //!
-//! This module tracks the sites and reconciles their reserves after a reconnect. `plan` decides
-//! which site should hold which task, `deal` records and sends the changes, and `started` turns an
-//! entry into an ordinary attempt once its site has run it. The entries are in `durable::reserves`.
+//! This module tracks the sites. After a reconnect, it reconciles a site's reserve with the site's
+//! inventory, the list of what it holds. `plan` decides which site should hold which task, `deal`
+//! records and sends the changes, and `started` turns an entry into an ordinary attempt once its
+//! site has run it. The table of entries is in `durable::reserves`.
 //!
-//! Correctness does not depend on this table. A result from a reserve is judged like any other late
-//! result, so a master that has forgotten an entry still records exactly one outcome.
+//! Correctness does not depend on that table. A result from a reserve is treated like any other
+//! late result, so a master that has forgotten an entry still records exactly one outcome.
 
 mod deal;
 mod plan;
@@ -31,11 +33,12 @@ pub enum ReservePolicy {
     Give,
     /// The project's owner has switched reserves off.
     SwitchedOff,
-    /// The master may never return for the results, because its state is not durable.
+    /// No reserves are given, because the master's state is not durable and it may never collect
+    /// the results.
     NotDurable,
 }
 
-/// The live state of the reserves.
+/// The in-memory state of the reserves.
 #[derive(Debug, Default)]
 pub(crate) struct Reserves {
     pub policy: ReservePolicy,
@@ -43,7 +46,7 @@ pub(crate) struct Reserves {
     suspended_until: Option<Time>,
     /// The connected foremen, and the disconnected foremen that may hold a reserve.
     sites: BTreeMap<Peer, ReserveSite>,
-    /// Entries that are removed from the table at the end of this turn.
+    /// Entries to remove from the table on the next tick.
     ended: BTreeSet<TaskId>,
     timer: PlanTimer,
 }
@@ -56,16 +59,16 @@ struct ReserveSite {
     offer: Option<ReserveOffer>,
     /// The entries that the site's inventory has listed so far.
     listed: BTreeSet<(TaskId, AttemptNo)>,
-    /// Whether the site was last told, on its present link, that its reserve is enabled.
+    /// The last `is_enabled` value sent to the site over its current link.
     told_enabled: Option<bool>,
-    /// Withdrawals that are sent at the end of this turn.
+    /// Withdrawals to send on the next tick.
     withdrawn: Vec<TaskId>,
-    /// Whether the site has reported a loss in this turn.
+    /// Whether the site has reported a loss that has not been confirmed yet.
     has_loss: bool,
-    /// The failure counts that the site was last told on its present link.
+    /// The last failure counts sent to the site over its current link.
     told_failures: BTreeMap<FailureLimit, u64>,
-    /// Whether the reserve was withdrawn for a stop. Its entries stay in the table until the site's
-    /// status confirms that, because the link may already be dead.
+    /// Whether the reserve is being withdrawn because the master is stopping. Its entries stay in
+    /// the table until the site confirms the withdrawal, because the link may already be dead.
     is_withdrawing: bool,
     /// Whether the site has reported an empty reserve since it was last enabled or disabled.
     has_reported_empty: bool,
@@ -82,23 +85,23 @@ impl ReserveSite {
 }
 
 impl Reserves {
-    /// Starts with all holders of a recorded reserve as disconnected.
+    /// Restores the state at startup. Every foreman with a recorded reserve starts as disconnected.
     pub fn of(now: Time, state: &DurableState) -> Reserves {
         let holders = BTreeSet::from_iter(state.reserves.iter().map(|(_, entry)| &*entry.holder));
-        let absent = || ReserveSite {
+        let absent_site = || ReserveSite {
             absent_since: Some(now),
             ..ReserveSite::default()
         };
         Reserves {
             sites: holders
                 .into_iter()
-                .map(|holder| (holder.clone(), absent()))
+                .map(|holder| (holder.clone(), absent_site()))
                 .collect(),
             ..Reserves::default()
         }
     }
 
-    /// Notes the new link of a foreman.
+    /// Registers a foreman's new link.
     pub fn connect(&mut self, now: Time, foreman: &Peer, child: ChildId, link: LinkId) {
         let site = ReserveSite {
             connection: Some((child, link)),
@@ -108,7 +111,8 @@ impl Reserves {
         self.sites.insert(foreman.clone(), site);
     }
 
-    /// Moves the reserve of a lost foreman to the end of the queue.
+    /// Marks a foreman as disconnected, and moves its reserved tasks to the end of the queue
+    /// because it may now be running them.
     pub fn disconnect(
         &mut self,
         now: Time,
@@ -120,7 +124,8 @@ impl Reserves {
             return;
         };
         (site.connection, site.absent_since) = (None, Some(now));
-        // The last withdrawals may not have reached the site.
+        // Keep tracking an enabled site even without entries, because the last withdrawals may not
+        // have reached it.
         let mut may_hold = site.told_enabled == Some(true);
         let foreman = foreman.clone();
         for (task, _) in state.reserves.held_by(&foreman) {
@@ -137,7 +142,7 @@ impl Reserves {
         self.forget_absent(state, |foreman, _| foreman.site == name);
     }
 
-    /// Notes which reserve the foreman at `link` asks for.
+    /// Stores the reserve size and limits that the foreman at `link` requests.
     pub fn set_offer(&mut self, link: LinkId, offer: Option<&ReserveOffer>) {
         if let Some((_, site)) = self.site_at(link) {
             site.offer = offer.cloned();
@@ -159,13 +164,13 @@ impl Reserves {
         else {
             return;
         };
-        let own = inventory
+        let our_entries = inventory
             .reserved
             .iter()
             .filter(|attempt| attempt.key.master == state.master);
-        let room = (2 * RESERVED_TASKS_MAX).saturating_sub(site.listed.len());
+        let capacity_left = (2 * RESERVED_TASKS_MAX).saturating_sub(site.listed.len());
         site.listed.extend(
-            own.take(room)
+            our_entries.take(capacity_left)
                 .map(|attempt| (attempt.key.task, attempt.attempt_no)),
         );
         if !(inventory.last && inventory.settled) {
@@ -187,7 +192,7 @@ impl Reserves {
         self.request_plan();
     }
 
-    /// Tells the scheduler where a queued task is reserved, if it is.
+    /// Gives the scheduler a placement hint for `task`, if the task is in a reserve.
     pub fn mark(&self, state: &DurableState, sched: &mut Scheduler, task: TaskId) {
         let Some(entry) = state.reserves.get(task) else {
             return;
@@ -195,7 +200,7 @@ impl Reserves {
         let has_inputs = state
             .open
             .get(&task)
-            .is_some_and(|open| open.body.files().next().is_some());
+            .is_some_and(|open_task| open_task.body.files().next().is_some());
         let hint = match self
             .sites
             .get(&*entry.holder)
@@ -229,8 +234,8 @@ impl Reserves {
         }
     }
 
-    /// Answers a site's report of a loss. Without an answer, the site restarts the task by itself
-    /// when its link fails.
+    /// Schedules a confirmation for a loss that a site has reported. Without it, the site would
+    /// restart the task by itself when its link fails.
     pub fn confirm_loss(&mut self, link: LinkId) {
         if let Some((_, site)) = self.site_at(link) {
             site.has_loss = true;
@@ -259,7 +264,7 @@ impl Reserves {
         }
     }
 
-    /// Says for each foreman how long it could continue without the master.
+    /// Returns each site's reserve status, including how long it could work without the master.
     pub fn statuses(&self, state: &DurableState, sched: &Scheduler) -> Vec<ReserveStatus> {
         let mut counts: BTreeMap<&Peer, u64> = BTreeMap::new();
         for (_, entry) in state.reserves.iter() {
@@ -279,7 +284,7 @@ impl Reserves {
             let span = site
                 .planned
                 .time_per_task
-                .map(|each| Span(each.0.saturating_mul(ready_tasks)));
+                .map(|per_task| Span(per_task.0.saturating_mul(ready_tasks)));
             ReserveStatus {
                 site: foreman.site.clone(),
                 state,
@@ -304,7 +309,7 @@ impl Reserves {
         })
     }
 
-    /// Returns why a site gets no reserve, whichever tasks are waiting.
+    /// Returns the reason why a site cannot have a reserve at all, or `None` if it can.
     fn obstacle(
         &self,
         foreman: &Peer,
@@ -348,7 +353,7 @@ impl Reserves {
     fn site_at(&mut self, link: LinkId) -> Option<(&Peer, &mut ReserveSite)> {
         self.sites
             .iter_mut()
-            .find(|(_, site)| site.connection.is_some_and(|(_, own)| own == link))
+            .find(|(_, site)| site.connection.is_some_and(|(_, site_link)| site_link == link))
     }
 }
 

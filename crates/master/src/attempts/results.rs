@@ -1,5 +1,6 @@
 //! Handles results from children: decides whether to accept them, downloads their files, and
-//! creates outcomes.
+//! creates outcomes. A reported result is called a *run* here. A run is *late* if its attempt is
+//! not the task's current lease.
 //!
 //! ```text
 //!              counts             files written, predecessors ended           last attempt
@@ -46,7 +47,7 @@ impl ReportedRun {
 }
 
 impl Leases {
-    /// Notes the attempts that a child has begun.
+    /// Records the attempts that a child reports as started.
     pub fn mark_started(&mut self, now: Time, state: &DurableState, link: LinkId, frame: &Started) {
         let Some(child) = self.children.child_at(link) else {
             return;
@@ -61,10 +62,11 @@ impl Leases {
         }
     }
 
-    /// Returns the verdict on a run.
+    /// Decides whether to accept a run.
     pub fn judge_run(&mut self, now: Time, state: &DurableState, run: &ReportedRun) -> Verdict {
         let (attempt, task) = (run.attempt, run.task());
-        // First, so that a speculative run which wins is judged as the current lease.
+        // End any duplicate run first, so that a winning speculative run is judged as the current
+        // lease.
         self.end_other_run(state, run);
         let is_late = !self.tasks.is_leased(attempt, run.child);
         judge(RunFacts {
@@ -90,29 +92,30 @@ impl Leases {
         verdict: Verdict,
         out: &mut Vec<Effect>,
     ) -> Option<ReportedRun> {
-        let (key, ran) = (run.attempt.key, &*run.ran);
+        let (key, run_result) = (run.attempt.key, &*run.ran);
         let is_current = verdict == Verdict::Accept;
-        let is_interrupted = is_interruption(state, key.task, ran);
-        let files = files_to_fetch(&self.children, run.child, ran);
+        let is_interrupted = is_interruption(state, key.task, run_result);
+        let files = files_to_fetch(&self.children, run.child, run_result);
         if is_current {
-            self.sched.note_run(now, key, ran);
+            self.sched.note_run(now, key, run_result);
             if is_interrupted {
                 self.sched.hold_slot(key);
             } else {
-                let wall = state.saved_time(key.task) + ran.measured.wall;
+                let wall = state.saved_time(key.task) + run_result.measured.wall;
                 self.sched
                     .begin_upload(key, files.values().copied().fold(0, u64::saturating_add));
                 self.sched.complete(key, wall);
             }
         }
         self.children.mark_held(run.child, key);
-        if ran.result.is_ok() && !state.successors.is_empty() {
+        if run_result.result.is_ok() && !state.successors.is_empty() {
             self.note_predecessor_at(state, key.task, run.child);
         }
-        let destination = unwritten(state, key.task, ran).first();
+        let destination = unwritten(state, key.task, run_result).first();
         let is_complete = files.is_empty() && !state.is_dependent(key.task);
         let must_wait = !is_complete || destination.is_some();
-        // Otherwise the run may become the outcome at once, and `conclude` cancels its rival.
+        // A late run replaces the current attempt. If it can become the outcome immediately,
+        // `conclude` cancels the current attempt instead.
         if !is_current && (is_interrupted || must_wait) {
             self.replace_attempt(state, run.attempt);
         }
@@ -136,21 +139,21 @@ impl Leases {
         out: &mut Vec<Effect>,
     ) {
         let ReportedRun {
-            link, child, ran, ..
+            link, child, ran: run_result, ..
         } = run;
         let AttemptId { key, attempt_no } = run.attempt;
-        if is_interruption(state, key.task, &ran) && self.sched.child_of(key).is_some() {
+        if is_interruption(state, key.task, &run_result) && self.sched.child_of(key).is_some() {
             self.arrivals.hold_slot(key.task);
         }
-        self.arrivals.begin(&ran);
+        self.arrivals.begin(&run_result);
         let result = Box::new(ArrivingResult {
             child,
             link,
-            ran,
+            ran: run_result,
             missing: files.keys().copied().collect(),
         });
         self.tasks.or_default(key.task).stage = TaskStage::Arriving { attempt_no, result };
-        // The result is lost with its child, like a lease.
+        // Register the task at the child, so that the result is given up if the child is lost.
         self.children.hold_without_slot(child, key);
         self.history
             .add(now, key.task, TaskEvent::Arriving(attempt_no));
@@ -181,7 +184,8 @@ impl Leases {
             live.map(|live| &live.stage),
             Some(TaskStage::Arriving { attempt_no, .. }) if *attempt_no == attempt.attempt_no
         );
-        // A result that is reported again must not be cancelled at its child.
+        // If the same result is reported again, reset its download without cancelling it at the
+        // child.
         if !is_repeated {
             self.cancel_attempt(state, task);
         } else if let Some(LiveTask {
@@ -235,20 +239,20 @@ impl Leases {
             .resume_deferred(&self.tasks, &self.children, out)
     }
 
-    /// Makes the outcome of a task from its last run, and cancels any other attempt at it.
+    /// Builds a task's outcome from its final run, and cancels any other attempt at the task.
     pub fn conclude(&mut self, state: &DurableState, run: ReportedRun, attempts: u32) -> Outcome {
         let (task, attempt_no) = (run.task(), run.attempt.attempt_no);
-        let ReportedRun { child, ran, .. } = run;
+        let ReportedRun { child, ran: run_result, .. } = run;
         if !self.tasks.is_leased(run.attempt, child) {
             self.cancel_attempt(state, task);
         }
-        let site = ran
+        let site = run_result
             .site
             .as_deref()
             .map_or_else(|| self.children.site_of(child), Into::into);
         Outcome {
             task,
-            kind: OutcomeKind::Ran { attempt_no, ran },
+            kind: OutcomeKind::Ran { attempt_no, ran: run_result },
             attempts,
             site,
             output_dir: None,
@@ -279,7 +283,8 @@ impl Attempts {
             return None;
         }
         let attempt = state.attempt(task, *attempt_no);
-        // The basis can only be checked now, because all predecessors have their accepted runs.
+        // Check that the run used the accepted results of its predecessors. This was not possible
+        // before they all had outcomes.
         if !state.accepts_basis(task, *attempt_no, result.ran.basis) {
             self.discard_attempt(now, journal, attempt, out);
             return None;
@@ -311,13 +316,13 @@ impl Attempts {
         out: &mut Vec<Effect>,
     ) -> Option<u32> {
         let (attempt, task) = (run.attempt, run.task());
-        // The acknowledgement is sent once this turn's records are durable. The child then drops
-        // its copy.
+        // The acknowledgement is held until the records below are durable, because it lets the
+        // child drop its copy.
         self.leases.outbox.acknowledge(run.link, attempt);
-        // Read first: the records below replace the checkpoint.
-        let open = journal.state().open.get(&task)?;
-        let (template, saved) = (open.template, open.body.saved_time());
-        let failures = open
+        // Read the saved time now, because the code below replaces the checkpoint.
+        let open_task = journal.state().open.get(&task)?;
+        let (template, saved) = (open_task.template, open_task.body.saved_time());
+        let failures = open_task
             .body
             .progress
             .as_ref()
@@ -333,25 +338,26 @@ impl Attempts {
             return None;
         }
         self.leases.note_old_cores(journal.state(), run);
-        let ran = &mut run.ran;
-        if ran.interruption.is_some() {
-            if ran.result.is_err() {
-                keep_for_retry(journal, task, ran, out);
+        let run_result = &mut run.ran;
+        if run_result.interruption.is_some() {
+            if run_result.result.is_err() {
+                keep_for_retry(journal, task, run_result, out);
             }
-            Arc::make_mut(ran).interruption = None;
+            Arc::make_mut(run_result).interruption = None;
         }
         if saved > Span::ZERO {
-            // The result is the work of all attempts since the first snapshot.
-            Arc::make_mut(ran).measured.wall = saved + ran.measured.wall;
+            // Include the run time of the earlier attempts that this one resumed from.
+            Arc::make_mut(run_result).measured.wall = saved + run_result.measured.wall;
         }
-        // Attempts before a restart are known only if they failed.
-        let begun = self.leases.tasks.or_default(task).begun_attempts();
+        // The attempt count resets on a restart, so use the journaled failures as a lower bound.
+        let begun_attempts = self.leases.tasks.or_default(task).begun_attempts();
         self.queues
-            .note_usage(journal.state(), &mut self.leases, template, ran);
-        Some(begun.max(u32::from(failures) + 1))
+            .note_usage(journal.state(), &mut self.leases, template, run_result);
+        Some(begun_attempts.max(u32::from(failures) + 1))
     }
 
-    /// Requeues a failed task for a second try or a retry. Returns whether it was requeued.
+    /// Requeues a failed task, either with more resources (a second try) or as an ordinary retry.
+    /// Returns whether it was requeued.
     fn repeat_failed(
         &mut self,
         now: Time,
@@ -361,15 +367,16 @@ impl Attempts {
     ) -> bool {
         let (task, attempt_no) = (run.task(), run.attempt.attempt_no);
         let leases = &mut self.leases;
-        let Some((template, open)) = journal.state().described(task) else {
+        let Some((template, open_task)) = journal.state().described(task) else {
             return false;
         };
-        let progress = open.body.progress.as_deref();
+        let progress = open_task.body.progress.as_deref();
         let has_retries =
             progress.map_or(0, |progress| progress.failures) < template.policy.retries;
-        // A child that missed the acknowledgement repeats its report, perhaps after later failures.
+        // Do not count a failure twice. A child that missed the acknowledgement repeats its report,
+        // possibly after later failures.
         let is_counted = progress.is_some_and(|progress| progress.last_failure >= Some(attempt_no));
-        // A second try comes first, because it uses none of the retries.
+        // Prefer a second try, because it does not use up a retry.
         let second_try = if leases.has_hit_old_limit(journal.state(), run) {
             keep_for_retry(journal, task, &run.ran, out);
             Some(TaskEvent::Retried(attempt_no))
@@ -391,15 +398,17 @@ impl Attempts {
         leases.tasks.or_default(task).stage = TaskStage::Ready;
         leases.history.add(now, task, event);
         journal.log(LogEvent::Repeated { task, cause }, out);
-        // After a late result, the task may already be queued under the variant that failed.
+        // Dequeue the task first. After a late result, it may still be queued with the resources
+        // that proved too small.
         leases.sched.remove(run.attempt.key);
         self.queues.requeue(journal.state(), leases, task, avoid);
         true
     }
 
-    /// Drops the live state of a task that has its outcome.
+    /// Drops the in-memory state of a finished task.
     pub fn end_task(&mut self, now: Time, state: &DurableState, outcome: &Outcome) {
-        // The task's own site outputs may have ended its wait for an input, and queued it again.
+        // Dequeue the task. If it was waiting for a file that it has now produced itself, it may
+        // have been requeued.
         self.leases.sched.remove(state.key(outcome.task));
         self.leases.sched.forget_moves(state.key(outcome.task));
         if outcome.is_done() {
@@ -421,25 +430,25 @@ impl Attempts {
 fn files_to_fetch(
     children: &ChildRegistry,
     child: ChildId,
-    ran: &RunResult,
+    run_result: &RunResult,
 ) -> BTreeMap<Digest, u64> {
     let by_digest = |file: FileRef| (file.digest, file.bytes);
     match foreman_peer(children, child) {
-        Some(_) => ran.travelling().map(by_digest).collect(),
-        None => ran.files().map(by_digest).collect(),
+        Some(_) => run_result.travelling().map(by_digest).collect(),
+        None => run_result.files().map(by_digest).collect(),
     }
 }
 
-fn end_of_run(state: &DurableState, attempt: AttemptId, ran: &RunResult) -> RunEnd {
+fn end_of_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult) -> RunEnd {
     let task = attempt.key.task;
     let is_outdated = || {
         attempt.attempt_no.epoch < state.epoch
             || state
                 .open
                 .get(&task)
-                .is_some_and(|open| !state.recomputed.updates(&open.body).is_empty())
+                .is_some_and(|open_task| !state.recomputed.updates(&open_task.body).is_empty())
     };
-    match (&ran.result, missing_site_output(state, task, ran)) {
+    match (&run_result.result, missing_site_output(state, task, run_result)) {
         (Ok(()), _) => RunEnd::Success,
         (_, Some(file)) => RunEnd::LacksSiteOutput(file),
         (Err(Failure::InputMissing(_)), None) if is_outdated() => RunEnd::LacksOutdatedInput,
@@ -449,11 +458,11 @@ fn end_of_run(state: &DurableState, attempt: AttemptId, ran: &RunResult) -> RunE
 }
 
 fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &ReportedRun) -> LateFacts {
-    let (attempt, child, ran) = (run.attempt, run.child, &*run.ran);
+    let (attempt, child, run_result) = (run.attempt, run.child, &*run.ran);
     let task = run.task();
-    let saved = |ran: &RunResult| ran.checkpoint().map(|checkpoint| checkpoint.run_time);
+    let saved = |run_result: &RunResult| run_result.checkpoint().map(|checkpoint| checkpoint.run_time);
     let is_behind = |other: &RunResult| {
-        is_interruption(state, task, other) && (ran.result.is_ok() || saved(other) < saved(ran))
+        is_interruption(state, task, other) && (run_result.result.is_ok() || saved(other) < saved(run_result))
     };
     let rival = match tasks.stage_of(task) {
         None => Rival::Nothing,

@@ -12,8 +12,9 @@ use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::{LiveTasks, TaskStage};
 use crate::attempts::results::ReportedRun;
 
-/// The cancelled attempts of each open task, with their links. A foreman may list an attempt again
-/// before it reads the cancellation, but never reports that attempt's end.
+/// The cancelled attempts of each unfinished task, with the link on which each was cancelled. They
+/// must not be leased again: a foreman may still list one before it reads the cancellation, but
+/// will never report its end.
 #[derive(Debug, Default)]
 pub(crate) struct RefusedAttempts(BTreeMap<TaskId, BTreeSet<(LinkId, AttemptNo)>>);
 
@@ -28,13 +29,14 @@ impl RefusedAttempts {
         refused.is_some_and(|attempts| attempts.contains(&(link, attempt.attempt_no)))
     }
 
-    /// Forgets a task that has its outcome.
+    /// Stops tracking a finished task.
     pub fn remove(&mut self, task: TaskId) {
         self.0.remove(&task);
     }
 }
 
-/// Whether an attempt without a lease should replace the leased attempt.
+/// Returns whether `held`, an attempt that a reconnected child still runs, should replace the
+/// leased attempt.
 pub(crate) fn has_come_further(
     now: Time,
     state: &DurableState,
@@ -45,14 +47,16 @@ pub(crate) fn has_come_further(
     let Some((attempt_no, child)) = leases.tasks.lease_of(task) else {
         return false;
     };
-    // The attempt's worker has moved from a lost foreman to another foreman.
+    // If the leased attempt itself turns up while its holder is disconnected, its worker has moved
+    // to another foreman.
     let has_moved =
         attempt_no == held.attempt.attempt_no && leases.children.link_of(child).is_none();
     let is_ahead = has_moved || held.run_time > run_time(now, state, &leases.tasks, task);
     is_ahead && held.run_time > Span::ZERO && !leases.stopping.contains(task)
 }
 
-/// Whether a run without a lease has saved more progress than its task's lease or checkpoint has.
+/// Returns whether an interrupted run without a lease has saved more progress than the task has
+/// made otherwise.
 pub(crate) fn has_later_checkpoint(
     now: Time,
     state: &DurableState,

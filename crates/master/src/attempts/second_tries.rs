@@ -1,8 +1,9 @@
 //! Second tries: reruns a task with more memory or disk if it exceeded its limit, or on a newer CPU
 //! if it hit an unsupported instruction. A second try does not use up a retry.
 //!
-//! The new request is fitted to the workers that have the task's features, and is adjusted when
-//! those workers change. A second try therefore never waits for a worker that does not exist.
+//! The new request is stored in a *variant*, a modified copy of the task's template. It is capped
+//! at what the eligible workers have, and is adjusted when those workers change. A second try
+//! therefore never waits for a worker that does not exist.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +17,11 @@ use crate::attempts::results::ReportedRun;
 use crate::attempts::variants::{Difference, KnownWorkers, Variants};
 use crate::views::history::TaskEvent;
 
-/// The open tasks that need more memory or disk.
+/// The unfinished tasks that need more memory or disk.
 #[derive(Debug, Default)]
 pub(crate) struct SecondTries {
     tasks: BTreeMap<TaskId, SecondTry>,
-    /// Whether the workers have changed since the amounts were fitted.
+    /// Whether the workers have changed since the requests were last adjusted.
     is_stale: bool,
 }
 
@@ -38,7 +39,8 @@ impl SecondTries {
         self.is_stale = true;
     }
 
-    /// Returns the tasks if the workers have changed since the last call.
+    /// Returns all tracked tasks if the workers have changed since the last call, and none
+    /// otherwise.
     pub fn take_stale(&mut self) -> Vec<TaskId> {
         if !std::mem::take(&mut self.is_stale) {
             return Vec::new();
@@ -46,7 +48,7 @@ impl SecondTries {
         self.tasks.keys().copied().collect()
     }
 
-    /// Forgets a task that has its outcome.
+    /// Stops tracking a finished task.
     pub fn remove(&mut self, task: TaskId) {
         self.tasks.remove(&task);
     }
@@ -68,24 +70,25 @@ impl SecondTries {
         } = *failure
         {
             let granted = granted(state, variants, tasks, run.attempt, resource);
-            let had = granted.unwrap_or(0).max(limit);
+            let previous = granted.unwrap_or(0).max(limit);
             let (origin, submitted) = submitted_template(state, task)?;
-            let wanted = wanted_amount(variants, submitted, resource, had)?;
-            let present = variants.difference_of(tasks.variant_of(task), origin, submitted);
-            let most = largest_at_workers(workers, submitted, present, resource);
-            // After a restart, or while the task has no worker, a larger worker may still connect.
-            let may_grow = most == 0 || workers.may_return;
+            let wanted = wanted_amount(variants, submitted, resource, previous)?;
+            let current = variants.difference_of(tasks.variant_of(task), origin, submitted);
+            let largest_available = largest_at_workers(workers, submitted, current, resource);
+            // Allow one try even without a larger worker if one may still connect: after a restart,
+            // or while no worker is eligible at all.
+            let may_grow = largest_available == 0 || workers.may_return;
             let earlier = self.tasks.get(&task);
             let is_repeated =
-                earlier.is_some_and(|earlier| (earlier.resource, earlier.had) == (resource, had));
-            if most <= had && (!may_grow || is_repeated) {
+                earlier.is_some_and(|earlier| (earlier.resource, earlier.had) == (resource, previous));
+            if largest_available <= previous && (!may_grow || is_repeated) {
                 return None;
             }
             self.tasks.insert(
                 task,
                 SecondTry {
                     resource,
-                    had,
+                    had: previous,
                     wanted,
                 },
             );
@@ -99,8 +102,8 @@ impl SecondTries {
         }
     }
 
-    /// Fits the request of a task's second try to the workers. Without a larger worker, the task
-    /// keeps its previous amount, so that it runs instead of waiting forever.
+    /// Caps a second try's request at the largest eligible worker. Without a larger worker, the
+    /// task keeps its previous amount, so that it runs instead of waiting forever.
     pub fn fit(
         &self,
         state: &DurableState,
@@ -111,21 +114,21 @@ impl SecondTries {
     ) -> Option<()> {
         let SecondTry {
             resource,
-            had,
+            had: previous,
             wanted,
         } = *self.tasks.get(&task)?;
         let (origin, submitted) = submitted_template(state, task)?;
-        let mut difference = variants.difference_of(tasks.variant_of(task), origin, submitted);
-        let most = largest_at_workers(workers, submitted, difference, resource);
-        *extensible(&mut difference.resources, resource)? = wanted.min(most).max(had);
-        let variant = variants.variant_of(state, origin, submitted, difference);
+        let mut settings = variants.difference_of(tasks.variant_of(task), origin, submitted);
+        let largest_available = largest_at_workers(workers, submitted, settings, resource);
+        *extensible(&mut settings.resources, resource)? = wanted.min(largest_available).max(previous);
+        let variant = variants.variant_of(state, origin, submitted, settings);
         tasks.or_default(task).variant = Some(variant);
         Some(())
     }
 }
 
-/// Returns the amount granted to a second try that has run. Using this amount prevents endless
-/// reruns on a worker that enforces a lower limit.
+/// Returns the amount that the attempt's variant requested. Growing from this amount, instead of
+/// from the reported limit, prevents endless reruns on a worker that enforces a lower limit.
 fn granted(
     state: &DurableState,
     variants: &Variants,
@@ -140,23 +143,23 @@ fn granted(
     extensible(&mut resources, resource).copied()
 }
 
-/// Returns the amount for a second try: double `had`, or the category's peak usage if higher. Only
-/// one try may exceed the submitted request.
+/// Returns the amount for a second try: double `previous`, or the category's peak usage if higher.
+/// Only one try may exceed the submitted request.
 fn wanted_amount(
     variants: &Variants,
     submitted: &Template,
     resource: Resource,
-    had: u64,
+    previous: u64,
 ) -> Option<u64> {
-    let asked = *extensible(&mut { submitted.resources }, resource)?;
-    if asked > 0 && had > asked {
+    let requested = *extensible(&mut { submitted.resources }, resource)?;
+    if requested > 0 && previous > requested {
         return None;
     }
     let usage = variants.usage_of(&submitted.category);
-    let greatest = usage.map_or(0, |usage| usage.greatest(resource));
-    let wanted = had.saturating_mul(2).max(greatest);
-    Some(if had < asked {
-        wanted.min(asked)
+    let peak = usage.map_or(0, |usage| usage.greatest(resource));
+    let wanted = previous.saturating_mul(2).max(peak);
+    Some(if previous < requested {
+        wanted.min(requested)
     } else {
         wanted
     })
@@ -172,16 +175,16 @@ fn require_newer_cpu(
     level: u8,
 ) -> Option<()> {
     let (origin, submitted) = submitted_template(state, task)?;
-    let mut difference = variants.difference_of(tasks.variant_of(task), origin, submitted);
+    let mut settings = variants.difference_of(tasks.variant_of(task), origin, submitted);
     if level == 0
-        || level < difference.processor_level
+        || level < settings.processor_level
         || workers.children.processor_level() <= level
     {
         return None;
     }
-    difference.processor_level = level + 1;
-    workers.shapes_for(&difference.apply_to(submitted)).next()?;
-    let variant = variants.variant_of(state, origin, submitted, difference);
+    settings.processor_level = level + 1;
+    workers.shapes_for(&settings.apply_to(submitted)).next()?;
+    let variant = variants.variant_of(state, origin, submitted, settings);
     tasks.or_default(task).variant = Some(variant);
     Some(())
 }
@@ -190,13 +193,13 @@ fn require_newer_cpu(
 fn largest_at_workers(
     workers: KnownWorkers<'_>,
     submitted: &Template,
-    mut difference: Difference,
+    mut settings: Difference,
     resource: Resource,
 ) -> u64 {
-    if let Some(amount) = extensible(&mut difference.resources, resource) {
+    if let Some(amount) = extensible(&mut settings.resources, resource) {
         *amount = 0;
     }
-    let needed = difference.apply_to(submitted);
+    let needed = settings.apply_to(submitted);
     let amounts = workers
         .shapes_for(&needed)
         .filter_map(|shape| extensible(&mut { *shape }, resource).copied());

@@ -1,6 +1,9 @@
-//! The start of a master: chooses its epoch and its first numbers, and announces it to children.
+//! Master startup: chooses the epoch and the next task and template numbers, and announces the
+//! process to children. In a *take-over*, the master starts from a copy of another master's state,
+//! and skips the numbers that the original may have used since the copy was made.
 //!
-//! `docs/decisions/0013-identifiers.md` lists all identifiers, and why none gets a second meaning.
+//! `docs/decisions/0013-identifiers.md` lists all identifiers, and explains why none is ever
+//! reused.
 
 use muster_proto::limits::{TAKE_OVER_EPOCHS, TASK_NUMBER_MAX};
 use muster_proto::machine::Output;
@@ -22,12 +25,12 @@ pub(crate) struct Start {
     is_recorded: bool,
     /// A random number that identifies this process.
     process: u64,
-    /// The time of the start, if it is a take-over.
+    /// The start time, if this start is a take-over.
     took_over_at: Option<Time>,
 }
 
 impl Start {
-    /// Chooses the numbers of a start on `state`.
+    /// Chooses the identifiers for a master that starts from `state`.
     pub fn new(now: Time, config: &MasterConfig, state: &DurableState) -> Start {
         let is_new = state.epoch == Epoch(0);
         let master = if is_new { config.new_id } else { state.master };
@@ -39,7 +42,7 @@ impl Start {
             && state
                 .starts
                 .location
-                .is_some_and(|at| at != config.location);
+                .is_some_and(|location| location != config.location);
         let mut rng = Rng::new(config.seed).fork(epoch.0.into());
         let (skipped_tasks, skipped_templates) = if is_new {
             (0, 0)
@@ -50,7 +53,8 @@ impl Start {
                 templates,
             )
         } else {
-            // A file system that was rolled back looks like a restart.
+            // Skip some template numbers even on a plain restart, because a file system that was
+            // rolled back looks the same.
             (0, rng.below(1 << 16))
         };
         let mut templates = TemplateNumbers(state.template_count);
@@ -75,7 +79,8 @@ impl Start {
             return false;
         }
         journal.record(MasterEvent::Opened(self.opened), out);
-        // A crash that lost the epoch would let the next start number its attempts the same.
+        // Hold assignments until the epoch is durable. If a crash lost it, the next start would
+        // reuse the same attempt numbers.
         journal.record_before_assignments(MasterEvent::NewIncarnation(self.incarnation), out);
         true
     }
@@ -138,26 +143,27 @@ impl Start {
     }
 }
 
-/// Returns the epoch of a take-over: the seconds since 2020, so that a later take-over from the
-/// same copy has a higher epoch. A clock that is behind `replaced` is not used.
+/// Returns the epoch for a take-over: the seconds since 2020, so that a later take-over from the
+/// same copy gets a higher epoch. Falls back to a fixed increment if the clock is behind `replaced`
+/// or implausibly far ahead.
 fn take_over_epoch(replaced: Epoch, wall_ms: u64) -> Epoch {
     let seconds = (wall_ms / 1_000).saturating_sub(YEAR_2020_S);
-    let by_clock = u32::try_from(seconds).ok().map(Epoch);
-    let by_clock = by_clock.filter(|epoch| replaced < *epoch && *epoch <= EPOCH_MAX);
-    by_clock.unwrap_or(Epoch(replaced.0.saturating_add(TAKE_OVER_EPOCHS)))
+    let clock_epoch = u32::try_from(seconds).ok().map(Epoch);
+    let clock_epoch = clock_epoch.filter(|epoch| replaced < *epoch && *epoch <= EPOCH_MAX);
+    clock_epoch.unwrap_or(Epoch(replaced.0.saturating_add(TAKE_OVER_EPOCHS)))
 }
 
 /// Draws how many task numbers to skip when starting on a copied state: one to five million, and
 /// fewer as the numbers run out. The next task number ends in 001.
 fn draw_skipped_tasks(last_used: u64, rng: &mut Rng) -> u64 {
-    let left = TASK_NUMBER_MAX.saturating_sub(last_used);
-    let skipped = SKIPPED_TASKS_MIN + rng.between(0, left / 512);
+    let numbers_left = TASK_NUMBER_MAX.saturating_sub(last_used);
+    let skipped = SKIPPED_TASKS_MIN + rng.between(0, numbers_left / 512);
     (last_used + skipped).next_multiple_of(1_000) - last_used
 }
 
 /// The minimum count of task numbers to skip when starting on a copied state.
 const SKIPPED_TASKS_MIN: u64 = 1_000_000;
-/// The beginning of 2020 in seconds since 1970.
+/// The Unix time of 2020-01-01, in seconds.
 const YEAR_2020_S: u64 = 1_577_836_800;
 /// The highest epoch that a clock or a child can set. Higher epochs are reserved for restarts.
 const EPOCH_MAX: Epoch = Epoch(1 << 31);

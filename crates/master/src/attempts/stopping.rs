@@ -9,7 +9,7 @@ use muster_proto::{Span, TaskId, Time};
 use crate::DurableState;
 use crate::attempts::live_tasks::{LiveTasks, TaskStage};
 
-/// The tasks that were told to exit, each with the time at which its attempt is given up.
+/// The tasks that were told to exit, each with the deadline for its final report.
 #[derive(Debug, Default)]
 pub(crate) struct StoppingTasks(BTreeMap<TaskId, Time>);
 
@@ -18,9 +18,9 @@ impl StoppingTasks {
         self.0.contains_key(&task)
     }
 
-    /// Returns the time at which the next attempt is given up.
+    /// Returns the earliest deadline among the tasks that are still running.
     pub fn deadline(&self, tasks: &LiveTasks) -> Option<Deadline> {
-        // An arriving result has no deadline, because its files may take longer.
+        // Ignore tasks that have already reported, because downloading their files may take longer.
         let running = self
             .0
             .iter()
@@ -35,24 +35,25 @@ impl StoppingTasks {
         self.0.insert(task, now + grace + REPORT_TIME_MAX);
     }
 
-    /// Removes the tasks that have ended, or whose attempts are lost or late. Returns the open ones.
+    /// Stops tracking the tasks that have ended, lost their attempt or missed their deadline.
+    /// Returns those that still have no outcome.
     pub(super) fn take_finished(
         &mut self,
         now: Time,
         state: &DurableState,
         tasks: &LiveTasks,
     ) -> Vec<TaskId> {
-        let mut over = Vec::new();
+        let mut finished = Vec::new();
         self.0.retain(|task, give_up_at| {
-            let is_over = match tasks.stage_of(*task) {
+            let is_finished = match tasks.stage_of(*task) {
                 Some(TaskStage::Leased { .. }) => *give_up_at <= now,
                 Some(TaskStage::Arriving { .. }) => false,
                 Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => true,
             };
-            over.extend((is_over && state.open.contains_key(task)).then_some(*task));
-            !is_over
+            finished.extend((is_finished && state.open.contains_key(task)).then_some(*task));
+            !is_finished
         });
-        over
+        finished
     }
 }
 

@@ -1,4 +1,4 @@
-//! Speculative execution: an attempt that takes much longer than others runs at a second child too.
+//! Speculative execution: starts a copy of an unusually slow attempt on a second child.
 //!
 //! Both copies have the same attempt number, and the first result is accepted. If a task asks for
 //! fast abort instead, `losses` aborts the slow attempt.
@@ -37,31 +37,33 @@ impl Leases {
         }
     }
 
-    /// Starts the leased attempt of a task at a second child.
+    /// Assigns a copy of a task's current attempt to a second child.
     pub fn assign_speculative_run(
         &mut self,
         now: Time,
         journal: &mut MasterJournal,
         variants: &Variants,
-        second: Placement,
+        placement: Placement,
         out: &mut Vec<Effect>,
     ) {
-        let (state, task, child) = (journal.state(), second.key.task, second.child);
-        let open = state.open.get(&task);
-        let is_ahead = open.is_some_and(|open| open.body.lease_ahead().is_some());
-        // Only the site of the predecessors has the inputs, and an earlier release drops the basis.
+        let (state, task, child) = (journal.state(), placement.key.task, placement.child);
+        let open_task = state.open.get(&task);
+        let is_ahead = open_task.is_some_and(|open_task| open_task.body.lease_ahead().is_some());
+        // Do not copy a task with unfinished predecessors, because only their site has its inputs.
+        // A task that was leased before its predecessors finished also needs a child that reports
+        // which of their results it used, which older releases do not.
         if state.is_dependent(task)
-            || self.is_result_in_use(state, second.key)
+            || self.is_result_in_use(state, placement.key)
             || is_ahead && !self.sched.is_capable(child, Capabilities::LEASES_AHEAD)
         {
-            self.sched.end_speculative_run(second.key);
+            self.sched.end_speculative_run(placement.key);
             return;
         }
-        if let (Some(live), Some(open)) = (self.tasks.get_mut(task), open)
+        if let (Some(live), Some(open_task)) = (self.tasks.get_mut(task), open_task)
             && let Some((attempt_no, _)) = live.stage.attempt()
         {
-            live.speculative_clock = RunClock::start(now, open.body.saved_time());
-            let assigned = self.assigned(variants, state.attempt(task, attempt_no), open);
+            live.speculative_clock = RunClock::start(now, open_task.body.saved_time());
+            let assigned = self.assigned(variants, state.attempt(task, attempt_no), open_task);
             self.counts.add_lease();
             self.history
                 .add(now, task, TaskEvent::SpeculativeRun(attempt_no, child));
@@ -69,30 +71,31 @@ impl Leases {
         }
     }
 
-    /// Whether a task has an arriving result that a copy must not replace, because it is a failure or
-    /// its site may have started successors with it.
+    /// Returns whether a task has an arriving result that a copy must not replace, because it is a
+    /// failure or its site may have started successors with it.
     fn is_result_in_use(&self, state: &DurableState, key: TaskKey) -> bool {
         matches!(self.tasks.stage_of(key.task), Some(TaskStage::Arriving { result, .. })
             if result.ran.result.is_err() || state.successors_of(key.task).next().is_some())
     }
 
-    /// Ends the other run of a reported attempt. The reporting child has the lease afterwards.
+    /// Ends the losing copy when either copy of an attempt reports a result. The reporting child
+    /// normally holds the lease afterwards.
     pub(super) fn end_other_run(&mut self, state: &DurableState, run: &ReportedRun) {
         let (attempt, key) = (run.attempt, run.attempt.key);
-        let Some(second) = self.sched.speculative_child_of(key) else {
+        let Some(speculative_child) = self.sched.speculative_child_of(key) else {
             return;
         };
         if self.tasks.is_leased(attempt, run.child) {
             self.end_speculative_run(key);
-        } else if let Some((attempt_no, first)) =
+        } else if let Some((attempt_no, original_child)) =
             self.tasks.stage_of(key.task).and_then(TaskStage::attempt)
-            && (attempt_no, second) == (attempt.attempt_no, run.child)
+            && (attempt_no, speculative_child) == (attempt.attempt_no, run.child)
         {
             let has_succeeded = self.sched.child_of(key).is_none();
             if has_succeeded && (run.ran.result.is_err() || self.is_result_in_use(state, key)) {
                 return self.end_speculative_run(key);
             }
-            self.cancel_at(first, key);
+            self.cancel_at(original_child, key);
             self.lease_to_second(key);
         }
     }
@@ -135,14 +138,14 @@ impl Leases {
     }
 
     fn lease_to_second(&mut self, key: TaskKey) {
-        let second = self.sched.end_first_run(key);
+        let speculative_child = self.sched.end_first_run(key);
         if let Some(live) = self.tasks.get_mut(key.task)
-            && let (Some(child), Some((attempt_no, _))) = (second, live.stage.attempt())
+            && let (Some(child), Some((attempt_no, _))) = (speculative_child, live.stage.attempt())
         {
             live.clock = live.speculative_clock;
-            let before =
+            let old_stage =
                 std::mem::replace(&mut live.stage, TaskStage::Leased { attempt_no, child });
-            if let TaskStage::Arriving { result, .. } = before {
+            if let TaskStage::Arriving { result, .. } = old_stage {
                 self.end_arrival(AttemptId { key, attempt_no }, &result);
             }
         }

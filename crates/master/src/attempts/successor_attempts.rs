@@ -1,5 +1,6 @@
-//! Tracks attempts that were leased ahead. Gives an attempt a slot when its site may start it, and
-//! withdraws the attempt if a predecessor's result was not accepted.
+//! Tracks attempts that were *leased ahead*: sent to a site before the task's predecessors finished
+//! there. Such an attempt gets a slot when its site may start it, and is withdrawn if a
+//! predecessor's result is not accepted.
 //!
 //! This module does not decide whether a result is accepted. It only avoids spending time on
 //! attempts whose results would be rejected.
@@ -24,7 +25,7 @@ impl Leases {
         self.tasks.or_default(task).number_attempt(state.epoch)
     }
 
-    /// Notes that a site holds an attempt ahead.
+    /// Records that an attempt is leased ahead to `child`.
     pub fn hold_ahead(
         &mut self,
         state: &DurableState,
@@ -64,10 +65,10 @@ impl Leases {
         if state.successors.is_empty() {
             return;
         }
-        let mut ended = vec![task];
-        while let Some(task) = ended.pop() {
+        let mut to_visit = vec![task];
+        while let Some(task) = to_visit.pop() {
             let successors = Vec::from_iter(state.successors_of(task));
-            ended.extend(
+            to_visit.extend(
                 successors
                     .into_iter()
                     .filter(|successor| self.withdraw(state, *successor)),
@@ -75,7 +76,7 @@ impl Leases {
         }
     }
 
-    /// Cancels the attempt of a task, and keeps its counters. Returns whether it had one.
+    /// Cancels a task's attempt but keeps its counters. Returns whether it had an attempt.
     fn withdraw(&mut self, state: &DurableState, task: TaskId) -> bool {
         let key = state.key(task);
         self.end_speculative_run(key);
@@ -96,8 +97,8 @@ impl Leases {
 }
 
 impl Attempts {
-    /// Gives slots to the leases ahead that their sites may have started. A site that has too many
-    /// tasks then returns the successors that have not begun.
+    /// Gives slots to the leases ahead that their sites may have started. If that oversubscribes a
+    /// site, recalls them, so that it gives back those that have not started.
     pub fn start_successors(&mut self, now: Time, journal: &MasterJournal, out: &mut Vec<Effect>) {
         let state = journal.state();
         let mut surplus: BTreeMap<ChildId, Vec<TaskId>> = BTreeMap::new();
@@ -115,9 +116,9 @@ impl Attempts {
         }
         for (child, tasks) in surplus {
             // A recall helps only if another task wants the slot, or another slot is free.
-            let is_wanted = leases.sched.waiting_priority(child).is_some()
+            let is_recall_useful = leases.sched.waiting_priority(child).is_some()
                 || leases.sched.has_free_slot_for(state.key(tasks[0]));
-            for tasks in tasks.chunks(RECALLED_MAX).filter(|_| is_wanted) {
+            for tasks in tasks.chunks(RECALLED_MAX).filter(|_| is_recall_useful) {
                 send_recall(journal, leases, child, tasks, out);
             }
         }
@@ -143,7 +144,7 @@ impl Attempts {
         leases.ahead.add_leader(task);
         leases.children.release_without_slot(child, key);
         leases.sched.adopt(key, class, child);
-        // Attempts of earlier epochs are not counted.
+        // The counters only cover attempts created since the master last started.
         if attempt_no.epoch == state.epoch {
             leases.counts.add_lease();
         }

@@ -8,9 +8,9 @@
 //! most of the recent deaths. A worker has not died if it reconnects with the task, or if it was
 //! told to exit and returned its tasks.
 //!
-//! The last task of a run is present at every death, so a suspect fails only if another task has
-//! succeeded since it became a suspect. The more workers have died without the suspect, the more
-//! deaths are needed.
+//! A task that runs alone at the end of a workload is present at every death, whatever the cause. A
+//! suspect therefore fails only if another task has succeeded since it became a suspect. The more
+//! workers died before the suspect was involved, the more deaths it takes to fail it.
 
 use std::collections::VecDeque;
 
@@ -43,12 +43,13 @@ pub(crate) struct WorkerEnds {
     before: u32,
     /// The total number of worker deaths when the task became a suspect.
     suspected_at: u32,
-    /// How many of the workers died while no other suspect could run, and other tasks survived.
+    /// The deaths that count as evidence: the task was the only running suspect, and another task
+    /// had succeeded since it became one.
     alone: u8,
 }
 
 impl WorkerEnds {
-    /// Whether enough workers have died with the isolated task to give it up.
+    /// Returns whether enough workers have died with the isolated task to fail it.
     pub fn is_to_blame(self) -> bool {
         u32::from(self.alone) >= ALONE_MAX + self.before.saturating_add(1).ilog2()
     }
@@ -59,39 +60,40 @@ impl WorkerEnds {
         self.alone = self.alone.saturating_sub(1);
     }
 
-    /// Whether the task is a suspect, given that `ended` workers have died in total.
-    fn is_suspect(self, ended: u32) -> bool {
-        let since = ended.saturating_sub(self.before);
-        self.count >= SUSPICIOUS_MIN && u32::from(self.count) * 4 >= since * 3
+    /// Returns whether the task was present at `SUSPICIOUS_MIN` or more deaths, and at three
+    /// quarters of all deaths since its first.
+    fn is_suspect(self, total_deaths: u32) -> bool {
+        let recent_deaths = total_deaths.saturating_sub(self.before);
+        self.count >= SUSPICIOUS_MIN && u32::from(self.count) * 4 >= recent_deaths * 3
     }
 }
 
 impl Suspects {
-    /// Notes that a worker has ended abruptly while it had these tasks.
+    /// Records that a worker died while it held these tasks.
     pub(super) fn note_worker_end(
         &mut self,
         live_tasks: &mut LiveTasks,
         tasks: impl IntoIterator<Item = TaskId>,
     ) {
-        let (current, before) = (self.current, self.ended);
+        let (current, deaths_before) = (self.current, self.ended);
         for task in tasks {
-            self.ended = before + 1;
+            self.ended = deaths_before + 1;
             let Some(live) = live_tasks.get_mut(task) else {
                 continue;
             };
             let is_alone = current == Some(task);
-            let ends = &mut live.worker_ends;
-            if ends.count == 0 {
-                ends.before = before;
+            let deaths = &mut live.worker_ends;
+            if deaths.count == 0 {
+                deaths.before = deaths_before;
             }
-            ends.count = ends.count.saturating_add(1);
-            if ends.count == SUSPICIOUS_MIN {
-                ends.suspected_at = self.ended;
+            deaths.count = deaths.count.saturating_add(1);
+            if deaths.count == SUSPICIOUS_MIN {
+                deaths.suspected_at = self.ended;
             }
-            if is_alone && self.survived_at >= ends.suspected_at {
-                ends.alone = ends.alone.saturating_add(1);
+            if is_alone && self.survived_at >= deaths.suspected_at {
+                deaths.alone = deaths.alone.saturating_add(1);
             } else if is_alone && !self.waiting.is_empty() {
-                // Another suspect runs first, to show whether any task survives.
+                // Let another suspect run first, to find out whether any task can succeed.
                 (self.current, self.is_vacant) = (None, true);
             }
         }
@@ -110,11 +112,12 @@ impl Suspects {
         task: TaskId,
         avoid: Option<ChildId>,
     ) -> bool {
-        let ends = live_tasks.get(task).map(|live| live.worker_ends);
-        if !ends.is_some_and(|ends| ends.is_suspect(self.ended)) {
+        let deaths = live_tasks.get(task).map(|live| live.worker_ends);
+        if !deaths.is_some_and(|deaths| deaths.is_suspect(self.ended)) {
             return false;
         }
-        // This many suspects cannot all have shared a worker with one faulty task.
+        // Stop isolating when there are too many suspects, because one faulty task cannot explain
+        // them all.
         if self.waiting.len() >= SUSPECTS_MAX {
             return false;
         }
@@ -127,8 +130,8 @@ impl Suspects {
 
     /// Returns whether it is the next suspect's turn, usually because the previous suspect has ended.
     pub(super) fn take_turn(&mut self, state: &DurableState) -> bool {
-        let ended = self.current.take_if(|task| !state.open.contains_key(task));
-        std::mem::take(&mut self.is_vacant) || ended.is_some()
+        let finished_suspect = self.current.take_if(|task| !state.open.contains_key(task));
+        std::mem::take(&mut self.is_vacant) || finished_suspect.is_some()
     }
 
     /// Takes the next waiting suspect, unless there is a current suspect.
@@ -139,7 +142,7 @@ impl Suspects {
         self.waiting.pop_front()
     }
 
-    /// Whether a task waits for its turn among the suspects.
+    /// Returns whether `task` is a suspect that is waiting for its turn.
     pub fn is_held_back(&self, task: TaskId) -> bool {
         let mut waiting = self.waiting.iter();
         waiting.any(|(suspect, _)| *suspect == task)
@@ -148,7 +151,7 @@ impl Suspects {
 
 /// How many workers must die with a task before it becomes a suspect.
 const SUSPICIOUS_MIN: u8 = 3;
-/// How many workers must at least die with an isolated suspect before it is given up. A second
+/// The minimum number of workers that must die with an isolated suspect before it fails. A second
 /// death makes a coincidence unlikely.
 const ALONE_MAX: u32 = 2;
 /// The maximum number of waiting suspects, chosen to exceed the task count of one worker.

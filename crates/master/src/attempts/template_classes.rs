@@ -1,4 +1,5 @@
-//! Maps templates to the classes of the scheduler.
+//! Maps templates (settings that many tasks share) to scheduler classes (queues of tasks with equal
+//! requirements). A *variant* is a copy of a template with adjusted resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +12,11 @@ use crate::DurableState;
 use crate::attempts::project_resources::for_children;
 use crate::attempts::variants::Variants;
 
-/// The classes that the master holds in its scheduler.
+/// The scheduler class of each template that is in use.
 #[derive(Debug, Default)]
 pub(crate) struct TemplateClasses {
     by_template: BTreeMap<TemplateId, ClassId>,
-    /// Templates whose tasks read site outputs, and therefore prefer the sites that have them.
+    /// Templates whose tasks read outputs that were left at a site, and so prefer to run there.
     near_outputs: BTreeSet<TemplateId>,
 }
 
@@ -39,25 +40,26 @@ impl TemplateClasses {
             return Some(class);
         }
         let shared = state.templates.get(&template);
-        let contents = shared.map(|shared| &shared.template);
-        let contents = contents.or_else(|| variants.get(template))?;
-        let of_project = sched.project_resources();
-        let mut spec = ClassSpec::of(state.master, &for_children(contents, of_project));
-        (spec.of_project, _) = contents.counted.split_by(of_project);
+        let definition = shared.map(|shared| &shared.template);
+        let definition = definition.or_else(|| variants.get(template))?;
+        let project_resources = sched.project_resources();
+        let mut spec = ClassSpec::of(state.master, &for_children(definition, project_resources));
+        (spec.of_project, _) = definition.counted.split_by(project_resources);
         let origin = variants.origin(template);
         if self.near_outputs.contains(&origin) && spec.policy.algorithm == Algorithm::FirstCome {
             spec.policy.algorithm = Algorithm::CachedFiles;
         }
         if std::mem::take(&mut spec.needs_permits) {
             (spec.leased_max, spec.start_interval) =
-                (contents.running_max, contents.start_interval);
-            spec.group = Some(contents.submit.map_or(
-                LimitGroup::Template(contents.first_template.unwrap_or(origin)),
+                (definition.running_max, definition.start_interval);
+            spec.group = Some(definition.submit.map_or(
+                LimitGroup::Template(definition.first_template.unwrap_or(origin)),
                 LimitGroup::Submit,
             ));
         }
-        if origin != template || contents.allocation != AllocationMode::Fixed {
-            // A new allocation moves all waiting tasks of the class to a variant of this template.
+        if origin != template || definition.allocation != AllocationMode::Fixed {
+            // Keep this class separate from other templates' classes, because a change of
+            // allocation moves all its waiting tasks to a variant of this template.
             spec.template = Some(template);
         }
         let class = sched.acquire_class(spec);

@@ -1,7 +1,8 @@
-//! Numbers templates and their variants from one durable counter (M11).
+//! Allocates template numbers from one durable counter, so that a number is not reused after a
+//! restart (guarantee M11).
 //!
-//! Foremen and their workers keep templates by number across restarts of the master. A number that
-//! was used again would make them run another submit's command.
+//! Foremen and workers cache templates by number, even while the master restarts. A reused number
+//! would make them run another submit's command.
 
 use muster_proto::TemplateId;
 
@@ -29,5 +30,6 @@ impl TemplateNumbers {
 
 /// A reserved number, which the scheduler uses for the group of all unlimited classes.
 const NO_TEMPLATE: TemplateId = TemplateId(0);
-/// Template numbers stay below the range that masters of wire version 8 used for variants.
+/// The counter wraps at this value. It stays below the range that masters with wire version 8 used
+/// for derived templates.
 const NUMBERS: u64 = (1 << 32) - (1 << 24);

@@ -1,5 +1,5 @@
-//! Handles tasks whose files do not fit on a child's disk (W4). The task tries other children
-//! without using up retries, and fails when no child is left.
+//! Handles tasks whose files do not fit on a child's disk. Such a task tries other children without
+//! using up retries (guarantee W4), and fails when no child is left.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::DurableState;
 use crate::attempts::live_tasks::LiveTasks;
 use crate::attempts::losses::outcome_without_site;
 
-/// The open tasks that were too large for a child.
+/// The unfinished tasks that were too large for at least one child.
 #[derive(Debug, Default)]
 pub(crate) struct TooLargeTasks {
     tasks: BTreeMap<TaskId, TooLarge>,
@@ -34,12 +34,13 @@ impl TooLargeTasks {
         let bytes = self
             .tasks
             .get(&task)
-            .map_or(bytes, |known| known.bytes.max(bytes));
+            .map_or(bytes, |entry| entry.bytes.max(bytes));
         let fails_at = now + LARGER_DISK_GRACE;
         self.tasks.insert(task, TooLarge { bytes, fails_at });
     }
 
-    /// Returns the outcomes of the tasks that have had no child left to try for a while.
+    /// Fails the tasks that have had no child left to try for `LARGER_DISK_GRACE`, and returns
+    /// their outcomes.
     pub(super) fn take_failed(
         &mut self,
         now: Time,
@@ -52,21 +53,21 @@ impl TooLargeTasks {
             return outcomes;
         }
         self.next_check = now + CHECK_INTERVAL;
-        for (task, mut known) in std::mem::take(&mut self.tasks) {
+        for (task, mut entry) in std::mem::take(&mut self.tasks) {
             let key = state.key(task);
             if sched.child_of(key).is_some() || sched.may_fit_another_disk(key) {
-                known.fails_at = now + LARGER_DISK_GRACE;
+                entry.fails_at = now + LARGER_DISK_GRACE;
             }
             let is_open = state.open.contains_key(&task);
-            if is_open && now < known.fails_at {
-                self.tasks.insert(task, known);
+            if is_open && now < entry.fails_at {
+                self.tasks.insert(task, entry);
                 continue;
             }
             sched.forget_too_large(key);
             if is_open {
                 sched.forget(key);
                 let attempts = live_tasks.or_default(task).begun_attempts();
-                let kind = OutcomeKind::GivenUp(Failure::NoRoom(known.bytes));
+                let kind = OutcomeKind::GivenUp(Failure::NoRoom(entry.bytes));
                 outcomes.push(outcome_without_site(task, kind, attempts));
             }
         }
@@ -75,7 +76,7 @@ impl TooLargeTasks {
 
     /// Returns the disk space that a task needs, if a child has had too little for it.
     pub fn needed_bytes(&self, task: TaskId) -> Option<u64> {
-        self.tasks.get(&task).map(|known| known.bytes)
+        self.tasks.get(&task).map(|entry| entry.bytes)
     }
 
     pub fn deadline(&self) -> Option<Deadline> {

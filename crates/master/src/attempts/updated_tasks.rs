@@ -1,4 +1,5 @@
-//! Brings queues, leases and reserves in line with tasks that a user has changed, held or released.
+//! Updates queues, leases and reserves after a user has changed, held or released tasks. (A reserve
+//! holds tasks that a site may start while the master is unreachable.)
 //!
 //! A queued task moves to the queue of its new options. An attempt that a child holds is *outdated*:
 //! the child returns it if it has not started, and otherwise it continues with its old resources.
@@ -15,19 +16,20 @@ use super::results::ReportedRun;
 use crate::DurableState;
 
 impl Attempts {
-    /// Drops what the master has derived from a task's template `before` its update.
-    pub fn forget_options(&mut self, state: &DurableState, task: TaskId, before: &Template) {
+    /// Marks a task's attempts as outdated, and drops the adjustments that were based on
+    /// `old_template`.
+    pub fn forget_options(&mut self, state: &DurableState, task: TaskId, old_template: &Template) {
         let Some(live) = self.leases.tasks.get_mut(task) else {
             return;
         };
         if live.outdated_attempts < live.attempts {
-            live.outdated_cores_milli = before.resources.cores_milli;
+            live.outdated_cores_milli = old_template.resources.cores_milli;
         }
         (live.variant, live.outdated_attempts) = (None, live.attempts);
         self.queues.cut_tasks.remove(task);
         if state
             .described(task)
-            .is_some_and(|(template, _)| template.resources != before.resources)
+            .is_some_and(|(template, _)| template.resources != old_template.resources)
         {
             self.queues.second_tries.remove(task);
         }
@@ -48,23 +50,24 @@ impl Attempts {
                 .is_none()
                 .then(|| leases.children.site_of(child).to_string());
         }
-        // A disconnected site may be running the task, so the entry keeps it at the end of the queue.
-        let absent = leases.reserves.absent_holder(state, task);
+        // If the task is in a disconnected site's reserve, leave it there. That site may be running
+        // it, and the reserve entry keeps it at the end of the queue.
+        let absent_site = leases.reserves.absent_holder(state, task);
         leases.sched.set_reserve_hint(key, None);
         if queues.held.remove(task) || leases.sched.is_queued(key) {
             leases.sched.remove(key);
             queues.enqueue(state, leases, task, None);
         }
-        match absent {
+        match absent_site {
             Some(_) => leases.reserves.mark(state, &mut leases.sched, task),
             None => leases.reserves.withdraw(state, task),
         }
-        absent
+        absent_site
     }
 }
 
 impl Leases {
-    /// Tells a child that its attempt is outdated or held, if it is.
+    /// Notifies the child if its attempt is outdated or its task is on hold.
     pub fn revise_if_outdated(&mut self, state: &DurableState, attempt: AttemptId, child: ChildId) {
         let task = attempt.key.task;
         if (state.held.contains(task) || self.is_outdated(state, task, attempt.attempt_no))
@@ -79,7 +82,8 @@ impl Leases {
         }
     }
 
-    /// Withdraws the entries of a returning site's reserve that were changed or held while it was away.
+    /// Withdraws from a reconnected site's reserve the tasks that were changed or held in its
+    /// absence.
     pub fn withdraw_outdated(&mut self, state: &DurableState, child: ChildId) {
         let Some(foreman) = self
             .children
@@ -106,16 +110,16 @@ impl Leases {
         }
     }
 
-    /// Whether an attempt has failed at a limit that an update has raised since the attempt was leased.
+    /// Returns whether an attempt failed at a limit that has been raised since it was leased.
     pub(super) fn has_hit_old_limit(&self, state: &DurableState, run: &ReportedRun) -> bool {
-        let Some((template, open)) = state.described(run.task()) else {
+        let Some((template, open_task)) = state.described(run.task()) else {
             return false;
         };
         let is_raised = |old: u64, new: u64| new == 0 || old < new;
         self.is_outdated(state, run.task(), run.attempt.attempt_no)
             && match run.ran.result {
                 Err(Failure::TimeLimit) => {
-                    let charged = open
+                    let charged = open_task
                         .body
                         .checkpoint()
                         .map_or(Span::ZERO, |saved| saved.charged_time);
@@ -138,16 +142,17 @@ impl Leases {
             }
     }
 
-    /// Whether an attempt may predate its task's last update. After a restart, every earlier attempt may.
+    /// Returns whether an attempt may predate its task's last update. For an updated task, this is
+    /// assumed of every attempt from before a restart.
     fn is_outdated(&self, state: &DurableState, task: TaskId, attempt_no: AttemptNo) -> bool {
-        let last = AttemptNo {
+        let last_outdated = AttemptNo {
             epoch: state.epoch,
             n: self
                 .tasks
                 .get(task)
                 .map_or(0, |live| live.outdated_attempts),
         };
-        attempt_no <= last
+        attempt_no <= last_outdated
             && state
                 .described(task)
                 .is_some_and(|(template, _)| template.submitted_options.is_some())

@@ -1,7 +1,8 @@
-//! Variants of a template, which differ in resources, time limit or required CPU level.
+//! Variants: copies of a submitted template that differ in resources, required time or CPU level.
 //!
-//! A second try uses a variant with more resources (see `second_tries`). A task with automatic
-//! allocation starts with a variant based on what other tasks of its category have used.
+//! A task that ran out of a resource is rerun with a larger variant (see `second_tries`). A task
+//! with automatic allocation starts with a variant based on what other tasks of its category have
+//! used.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ pub(crate) struct Variants {
     counter: TemplateNumbers,
     variants: BTreeMap<TemplateId, Variant>,
     numbers: BTreeMap<(TemplateId, Difference), TemplateId>,
-    /// The variants of first attempts, by submitted template.
+    /// For each submitted template with automatic allocation, the variant that first attempts use.
     first: BTreeMap<TemplateId, TemplateId>,
     /// The resource usage of each category with automatic allocation.
     usage: BTreeMap<String, CategoryUsage>,
@@ -53,7 +54,7 @@ pub(crate) struct Difference {
     is_first: bool,
 }
 
-/// The workers to which the resources of a variant are fitted.
+/// The workers whose sizes limit what a variant may request.
 #[derive(Clone, Copy)]
 pub(crate) struct KnownWorkers<'a> {
     pub sched: &'a Scheduler,
@@ -98,7 +99,8 @@ impl Variants {
             .map(|variant| &variant.template)
     }
 
-    /// The submitted template of a variant, or the template itself.
+    /// Returns the submitted template that a variant derives from, or `template` itself if it is
+    /// not a variant.
     pub fn origin(&self, template: TemplateId) -> TemplateId {
         self.variants
             .get(&template)
@@ -117,71 +119,72 @@ impl Variants {
         tasks: &LiveTasks,
         task: TaskId,
     ) -> Option<TemplateId> {
-        let open = state.open.get(&task)?;
-        let (origin, own) = (open.template, tasks.variant_of(task));
-        let has_pack = open
+        let open_task = state.open.get(&task)?;
+        let (origin, task_variant) = (open_task.template, tasks.variant_of(task));
+        let has_pack = open_task
             .body
             .made_inputs()
             .iter()
-            .any(|made| made.pack.is_some());
-        if open.body.progress.is_none() {
-            return Some(own.unwrap_or(origin));
+            .any(|input| input.pack.is_some());
+        if open_task.body.progress.is_none() {
+            return Some(task_variant.unwrap_or(origin));
         }
         let submitted = &state.templates.get(&origin)?.template;
-        let mut needs = Capabilities::of_weight(submitted.weight() + open.body.weight());
+        let mut needs = Capabilities::of_weight(submitted.weight() + open_task.body.weight());
         if has_pack {
             needs = needs | Capabilities::PACKED_INPUTS;
         }
-        if open
+        if open_task
             .body
             .made_inputs()
             .iter()
-            .any(|made| made.overlay.is_some())
+            .any(|input| input.overlay.is_some())
         {
             needs = needs | Capabilities::OVERLAYS;
         }
         if needs == Capabilities::NONE {
-            return Some(own.unwrap_or(origin));
+            return Some(task_variant.unwrap_or(origin));
         }
-        let difference = Difference {
+        let settings = Difference {
             needs,
-            ..self.difference_of(own, origin, submitted)
+            ..self.difference_of(task_variant, origin, submitted)
         };
-        Some(self.variant_of(state, origin, submitted, difference))
+        Some(self.variant_of(state, origin, submitted, settings))
     }
 
-    /// Returns a task's current settings: those of its `own` variant, or else of first attempts.
+    /// Returns a task's current settings: those of `task_variant` if it has one, or else those for
+    /// first attempts.
     pub(super) fn difference_of(
         &self,
-        own: Option<TemplateId>,
+        task_variant: Option<TemplateId>,
         origin: TemplateId,
         submitted: &Template,
     ) -> Difference {
-        let present = own.unwrap_or_else(|| self.first(origin));
-        let contents = self.get(present).map_or(submitted, Arc::as_ref);
+        let current = task_variant.unwrap_or_else(|| self.first(origin));
+        let definition = self.get(current).map_or(submitted, Arc::as_ref);
         Difference {
-            resources: contents.resources,
-            processor_level: needed_level(contents),
-            time_need: contents.time_need,
+            resources: definition.resources,
+            processor_level: needed_level(definition),
+            time_need: definition.time_need,
             ..Difference::LEAST
         }
     }
 
-    /// Returns the variant of a submitted template with `difference`, creating it if necessary.
+    /// Returns the variant of a submitted template with `settings`, creating it if necessary.
     pub(super) fn variant_of(
         &mut self,
         state: &DurableState,
         origin: TemplateId,
         template: &Template,
-        difference: Difference,
+        settings: Difference,
     ) -> TemplateId {
-        if let Some(number) = self.numbers.get(&(origin, difference)) {
+        if let Some(number) = self.numbers.get(&(origin, settings)) {
             return *number;
         }
         let number = self.number_template(state);
-        let template = Arc::new(difference.apply_to(template));
+        let template = Arc::new(settings.apply_to(template));
         self.variants.insert(number, Variant { origin, template });
-        self.numbers.insert((origin, difference), number);
+        self.numbers.insert((origin, settings), number);
         number
     }
 
@@ -196,10 +199,10 @@ impl Variants {
         &mut self,
         state: &DurableState,
         template: TemplateId,
-        ran: &RunResult,
+        run_result: &RunResult,
     ) -> Option<String> {
         let template = &state.templates.get(&template)?.template;
-        if template.allocation == AllocationMode::Fixed || ran.result.is_err() {
+        if template.allocation == AllocationMode::Fixed || run_result.result.is_err() {
             return None;
         }
         let category = &template.category;
@@ -207,7 +210,7 @@ impl Variants {
             self.usage.pop_first();
         }
         let usage = self.usage.entry(category.clone()).or_default();
-        usage.add(&ran.measured).then(|| category.clone())
+        usage.add(&run_result.measured).then(|| category.clone())
     }
 
     /// Returns the submitted templates of a category, each with its allocation for first attempts.
@@ -225,7 +228,7 @@ impl Variants {
             let mut resources = self
                 .usage_of(category)?
                 .allocation(mode, &template.resources);
-            // A single worker must have both the memory and the cores.
+            // Cap memory and cores by the same worker, so that at least one worker fits the result.
             let largest = workers.shapes_for(template).max_by_key(|shape| {
                 (
                     shape.memory_bytes.min(resources.memory_bytes),
@@ -250,28 +253,28 @@ impl Variants {
         origin: TemplateId,
         resources: Resources,
     ) -> Option<TemplateId> {
-        let difference = Difference {
+        let settings = Difference {
             resources,
             is_first: true,
             ..Difference::LEAST
         };
         let template = &state.templates.get(&origin)?.template;
-        let first = self.variant_of(state, origin, template, difference);
+        let first = self.variant_of(state, origin, template, settings);
         (self.first.insert(origin, first) != Some(first)).then_some(first)
     }
 
-    /// Removes the variants of a submitted template; returns them.
+    /// Removes and returns the variants of a submitted template.
     pub fn remove_of(&mut self, origin: TemplateId) -> Vec<TemplateId> {
         if self.variants.is_empty() {
             return Vec::new();
         }
         self.first.remove(&origin);
         let next = TemplateId(origin.0 + 1);
-        let of_origin = self
+        let origin_variants = self
             .numbers
             .range((origin, Difference::LEAST)..(next, Difference::LEAST));
         let removed: Vec<((TemplateId, Difference), TemplateId)> =
-            of_origin.map(|(key, number)| (*key, *number)).collect();
+            origin_variants.map(|(key, number)| (*key, *number)).collect();
         for (key, number) in &removed {
             self.numbers.remove(key);
             self.variants.remove(number);
@@ -281,16 +284,16 @@ impl Variants {
 }
 
 impl<'a> KnownWorkers<'a> {
-    /// Returns the shapes of the workers that can run a template's tasks. Workers of earlier
-    /// releases do not report their features, and are assumed to have all features.
+    /// Returns the resources of each kind of worker that can run a template's tasks. Workers from
+    /// older releases do not report their features, and are assumed to have all of them.
     pub fn shapes_for(self, template: &'a Template) -> impl Iterator<Item = &'a Resources> {
-        let is_known = |has: Capabilities| {
-            !template.features.is_empty() && has.contains(Capabilities::SNAPSHOTS)
+        let can_check_features = |capabilities: Capabilities| {
+            !template.features.is_empty() && capabilities.contains(Capabilities::SNAPSHOTS)
         };
-        let unknown = self
+        let unchecked_shapes = self
             .sched
             .shapes(&template.excluded)
-            .filter(move |(_, has)| !is_known(*has))
+            .filter(move |(_, capabilities)| !can_check_features(*capabilities))
             .map(|(shape, _)| shape);
         let (_, counted) = template.counted.split_by(self.sched.project_resources());
         let needed = counted.clone();
@@ -310,7 +313,7 @@ impl<'a> KnownWorkers<'a> {
                     .counted_workers()
                     .any(|worker| worker.shape == **shape && counted.times_in(&worker.counted) > 0)
         };
-        unknown
+        unchecked_shapes
             .filter(has_counted)
             .chain(featured.map(|(_, worker)| &worker.shape))
             .filter(|shape| template.resources.times_in(shape) > 0)

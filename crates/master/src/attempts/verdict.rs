@@ -1,4 +1,5 @@
-//! Decides whether a reported result is accepted for its task (M2, M10).
+//! Decides whether a reported result is accepted. Each task must get exactly one outcome (guarantee
+//! M2), computed from the accepted outputs of its predecessors (guarantee M10).
 //!
 //! Reports can arrive late, twice, or from children that were considered lost. `results` collects
 //! the facts and acts on the verdict. The decision itself is a pure function.
@@ -23,7 +24,8 @@ pub(crate) enum RunEnd {
     Success,
     /// A failure or an interruption.
     Failure,
-    /// The attempt lacked a site output that exists elsewhere or can be recomputed.
+    /// The attempt could not get an output that an earlier task left at a site. The file exists
+    /// elsewhere or can be recomputed.
     LacksSiteOutput(FileRef),
     /// The attempt lacked a file that a new attempt may not need: an output that has since been
     /// recomputed, or a checkpoint from before a restore.
@@ -32,10 +34,11 @@ pub(crate) enum RunEnd {
     LacksInput,
 }
 
-/// What the master knows of an attempt that is not the current lease.
+/// Extra facts about a late run, one whose attempt is not the task's current lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LateFacts {
-    /// Whether the task is open, and the master may have made the attempt with the task's inputs.
+    /// Whether the task is unfinished, and the attempt could be one that the master created with
+    /// the task's current inputs.
     pub may_exist: bool,
     /// Whether another child holds an attempt at the task.
     pub is_held_elsewhere: bool,
@@ -47,7 +50,7 @@ pub(crate) struct LateFacts {
 /// What a late run competes with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rival {
-    /// No attempt at the task is known since the master's start.
+    /// The task has had no attempt since the master started.
     Nothing,
     /// An earlier report of the same run, whose files are arriving.
     SameResult,
@@ -71,14 +74,15 @@ pub(crate) enum Verdict {
     Discard,
     /// The task runs again when this file is available.
     AwaitOutput(FileRef),
-    /// The task runs again with its present inputs.
+    /// The task runs again with its current inputs.
     Restage,
 }
 
 /// Returns the verdict on a run.
 pub(crate) fn judge(facts: RunFacts) -> Verdict {
     let lacks_input = !matches!(facts.end, RunEnd::Success | RunEnd::Failure);
-    // A site may have lost the outputs of a predecessor before the master had them.
+    // A missing input is not the fault of a task with unfinished predecessors, because the site may
+    // have lost their outputs before the master had them.
     if !facts.has_valid_basis || facts.is_dependent && lacks_input {
         return Verdict::Discard;
     }
@@ -89,19 +93,21 @@ pub(crate) fn judge(facts: RunFacts) -> Verdict {
             RunEnd::Success | RunEnd::Failure | RunEnd::LacksInput => Verdict::Accept,
         };
     };
-    // If another site holds a dependent task, that site has the current runs of the predecessors.
+    // Ignore the run of a dependent task that another site holds, because that site has the current
+    // runs of the predecessors.
     if !late.may_exist || facts.is_dependent && late.is_held_elsewhere {
         return Verdict::Ignore;
     }
-    let counts = match late.rival {
+    let is_accepted = match late.rival {
         Rival::SameResult => true,
-        // The missing input may be at a site, which only a current attempt waits for.
+        // Do not fail the task for a missing input. The file may be at a site, and a new attempt
+        // can wait for it.
         Rival::Nothing => !lacks_input || late.has_later_checkpoint,
-        // A failure says little while another attempt may still succeed.
+        // Ignore a failure, because another attempt may still succeed.
         Rival::UnfinishedWork => facts.end == RunEnd::Success || late.has_later_checkpoint,
         Rival::OtherResult => false,
     };
-    if counts {
+    if is_accepted {
         Verdict::AcceptLate
     } else {
         Verdict::Ignore
@@ -134,7 +140,7 @@ mod tests {
 
     #[test]
     fn current_run_is_accepted_unless_its_inputs_were_wrong() {
-        for (end, is_dependent, has_valid_basis, wanted) in [
+        for (end, is_dependent, has_valid_basis, expected) in [
             (Success, false, true, Accept),
             (Failure, true, true, Accept),
             (LacksInput, false, true, Accept),
@@ -149,13 +155,13 @@ mod tests {
                 has_valid_basis,
                 late: None,
             };
-            assert_eq!(judge(facts), wanted, "{facts:?}");
+            assert_eq!(judge(facts), expected, "{facts:?}");
         }
     }
 
     #[test]
     fn late_run_is_accepted_if_it_is_ahead_of_its_rival() {
-        for (end, has_later_checkpoint, rival, wanted) in [
+        for (end, has_later_checkpoint, rival, expected) in [
             (Failure, false, Nothing, AcceptLate),
             (LacksInput, false, Nothing, Ignore),
             (Failure, false, SameResult, AcceptLate),
@@ -174,13 +180,13 @@ mod tests {
                 late,
                 ..CURRENT
             };
-            assert_eq!(judge(facts), wanted, "{facts:?}");
+            assert_eq!(judge(facts), expected, "{facts:?}");
         }
     }
 
     #[test]
     fn a_late_success_needs_a_possible_attempt_and_the_site_of_its_predecessors() {
-        for (may_exist, is_dependent, is_held_elsewhere, wanted) in [
+        for (may_exist, is_dependent, is_held_elsewhere, expected) in [
             (false, false, false, Ignore),
             (true, true, true, Ignore),
             (true, true, false, AcceptLate),
@@ -196,7 +202,7 @@ mod tests {
                 late,
                 ..CURRENT
             };
-            assert_eq!(judge(facts), wanted, "{facts:?}");
+            assert_eq!(judge(facts), expected, "{facts:?}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Tasks that wait for site outputs.
+//! Tracks tasks that are blocked on a site output: a file that an earlier task left at a site
+//! instead of uploading it to the master.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +14,13 @@ use crate::attempts::Attempts;
 use crate::files::file_timers::FileTimers;
 use crate::files::site_outputs::is_site_disconnected;
 
-/// The outputs for which tasks wait, until their site is connected or they are computed again.
+/// The tasks that wait for each output, until its site reconnects or the output is recomputed.
 #[derive(Debug, Default)]
 pub(crate) struct AwaitedOutputs {
     tasks: BTreeMap<Digest, BTreeSet<TaskId>>,
-    /// Outputs of disconnected sites, by the time at which they are computed again.
+    /// For each output at a disconnected site, when to stop waiting and recompute it.
     timeouts: FileTimers,
-    /// The time since which each disconnected foreman is known to be away.
+    /// When each disconnected foreman was first found to be absent.
     absent: BTreeMap<Peer, Time>,
 }
 
@@ -56,13 +57,14 @@ impl AwaitedOutputs {
         children: &ChildRegistry,
         digest: Digest,
     ) {
-        if let Some((_, maker)) = state.lineage.maker(digest)
+        if let Some((_, producer)) = state.lineage.maker(digest)
             && is_site_disconnected(state, children, digest)
             && let Some(output) = state.site_outputs.get(&digest)
         {
-            // The outputs of a lost chain turn out to be missing one by one, and share one wait.
+            // Measure from when the site was first missed. The outputs of a chain are found missing
+            // one by one, and their waits should not add up.
             let since = self.absent_since(output.holder.clone(), now);
-            let due = since + maker.wall.max(FOREMAN_GRACE);
+            let due = since + producer.wall.max(FOREMAN_GRACE);
             self.start_timeout(due.max(now), digest);
         }
     }
@@ -84,25 +86,25 @@ impl AwaitedOutputs {
         *self.absent.entry(foreman).or_insert(now)
     }
 
-    /// Waits longer for all disconnected sites.
-    pub fn extend_waits(&mut self, more: muster_proto::Span) {
+    /// Postpones all timeouts by `extension`.
+    pub fn extend_waits(&mut self, extension: muster_proto::Span) {
         self.absent
             .values_mut()
-            .for_each(|since| *since = *since + more);
-        let mut earlier = std::mem::take(&mut self.timeouts);
-        while let Some(Deadline { at, .. }) = earlier.deadline()
-            && let Some(digest) = earlier.pop_due(at)
+            .for_each(|since| *since = *since + extension);
+        let mut old_timeouts = std::mem::take(&mut self.timeouts);
+        while let Some(Deadline { at, .. }) = old_timeouts.deadline()
+            && let Some(digest) = old_timeouts.pop_due(at)
         {
-            self.timeouts.set(at + more, digest);
+            self.timeouts.set(at + extension, digest);
         }
     }
 
-    /// Notes that a foreman is connected.
+    /// Records that a foreman has reconnected.
     pub fn note_return(&mut self, foreman: &Peer) {
         self.absent.remove(foreman);
     }
 
-    /// Limits the wait for the site of an output, unless there is a limit already.
+    /// Sets an output's timeout, unless it already has one.
     pub fn start_timeout(&mut self, due: Time, digest: Digest) {
         if !self.timeouts.contains(digest) {
             self.timeouts.set(due, digest);
@@ -115,7 +117,7 @@ impl AwaitedOutputs {
             .find(|digest| self.tasks.contains_key(digest))
     }
 
-    /// Returns the end of the first timeout.
+    /// Returns when the earliest timeout expires.
     pub fn deadline(&self) -> Option<Deadline> {
         self.timeouts.deadline()
     }

@@ -1,4 +1,5 @@
-//! Tasks that wait for others.
+//! Tracks dependents: tasks that wait for other tasks. Each dependency covers a range of task
+//! numbers. A task is *open* until it has an outcome.
 //!
 //! When all dependencies of a task are met, the outputs that it waited for become its inputs, and
 //! the task is queued. If a dependency can no longer be met, the task fails, and so do its
@@ -26,7 +27,7 @@ use crate::files::intermediate_outputs::IntermediateOutputs;
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// Tasks that wait for others.
+/// The waiting tasks, indexed by their unmet dependencies.
 #[derive(Debug, Default)]
 pub(crate) struct Dependents {
     /// The tasks that wait for each dependency.
@@ -35,7 +36,7 @@ pub(crate) struct Dependents {
     watched: BTreeMap<TaskId, Vec<Dependency>>,
     /// The number of unmet dependencies of each task.
     unmet: BTreeMap<TaskId, usize>,
-    /// Dependencies to check in this turn.
+    /// Dependencies to check in the next call to `take_released`.
     due: BTreeSet<Dependency>,
 }
 
@@ -89,12 +90,12 @@ impl Dependents {
         self.unmet.len() as u64
     }
 
-    /// Whether a task waits for other tasks.
+    /// Returns whether `task` has unmet dependencies.
     pub fn contains(&self, task: TaskId) -> bool {
         self.unmet.contains_key(&task)
     }
 
-    /// Whether `task` is the first open task of some dependency.
+    /// Returns whether `task` is the first open task of some dependency.
     pub fn is_awaited(&self, task: TaskId) -> bool {
         self.watched.contains_key(&task)
     }
@@ -107,19 +108,19 @@ impl Dependents {
         waiting.flatten().copied()
     }
 
-    /// Notes that a task has its outcome.
+    /// Schedules a check of the dependencies that watch `task`, which now has an outcome.
     pub fn note_end(&mut self, task: TaskId) {
         self.due
             .extend(self.watched.remove(&task).unwrap_or_default());
         self.unmet.remove(&task);
     }
 
-    /// Notes that a task is recorded as ready.
+    /// Stops tracking a task that has been journaled as ready.
     pub fn note_ready(&mut self, task: TaskId) {
         self.unmet.remove(&task);
     }
 
-    /// Whether any dependency must be checked.
+    /// Returns whether any dependency must be checked.
     pub fn has_due(&self) -> bool {
         !self.due.is_empty()
     }
@@ -130,14 +131,15 @@ impl Dependents {
         if *self.unmet.get(&task)? > PREDECESSORS_AHEAD_MAX {
             return None;
         }
-        let (mut single, mut names) = (BTreeSet::new(), BTreeSet::new());
+        let (mut split, mut names) = (BTreeSet::new(), BTreeSet::new());
         for dependency in BTreeSet::from_iter(state.dependencies(task)) {
             let is_met = !self.waiting.contains_key(dependency);
             let is_possible = match dependency.input_name() {
                 Some(name) => names.insert(name) && dependency.first == dependency.last,
                 None => dependency.kind == DependencyKind::Succeeded,
             };
-            // A dependency that is due may be met or impossible already.
+            // Also give up if the dependency is due for a check, because it may already be met or
+            // impossible.
             if !is_possible || self.due.contains(dependency) {
                 return None;
             }
@@ -145,43 +147,45 @@ impl Dependents {
                 continue;
             }
             let open = state.open_in(dependency).take(PREDECESSORS_AHEAD_MAX + 1);
-            single.extend(open.map(|task| Dependency {
+            split.extend(open.map(|task| Dependency {
                 first: task,
                 last: task,
                 kind: dependency.kind.clone(),
             }));
-            if single.len() > PREDECESSORS_AHEAD_MAX || state.preventing(dependency).is_some() {
+            if split.len() > PREDECESSORS_AHEAD_MAX || state.preventing(dependency).is_some() {
                 return None;
             }
         }
-        Some(single.into_iter().collect())
+        Some(split.into_iter().collect())
     }
 
-    /// Checks the dependencies that are due, and notes the tasks that may now be leased ahead.
+    /// Checks the dependencies that are due. Also marks the tasks that may now be leased ahead,
+    /// that is, sent early to the site that runs their remaining predecessors.
     pub fn take_released(&mut self, state: &DurableState, leases: &mut Leases) -> Released {
         let mut released = Released::default();
-        let mut leaders = BTreeSet::new();
+        let mut watched_tasks = BTreeSet::new();
         for dependency in std::mem::take(&mut self.due) {
-            let preventing = match state.progress(&dependency) {
+            let blocker = match state.progress(&dependency) {
                 // Watching one open task is enough, because the range cannot be met until it ends.
                 Progress::Waiting(task) => {
                     self.watched.entry(task).or_default().push(dependency);
-                    leaders.insert(task);
+                    watched_tasks.insert(task);
                     continue;
                 }
                 Progress::Met => None,
                 Progress::Impossible(task) => Some(task),
             };
             for task in self.waiting.remove(&dependency).unwrap_or_default() {
-                // A task that has ended meanwhile stays in the lists of `waiting`.
+                // Skip tasks that have ended meanwhile. They are not removed from the `waiting`
+                // lists.
                 let Some(unmet) = self.unmet.get_mut(&task) else {
                     continue;
                 };
                 *unmet -= 1;
-                if let Some(preventing) = preventing {
+                if let Some(blocker) = blocker {
                     released
                         .failed
-                        .insert(task, Failure::Dependency(preventing));
+                        .insert(task, Failure::Dependency(blocker));
                     continue;
                 }
                 if *unmet == 0 {
@@ -195,9 +199,9 @@ impl Dependents {
                 }
             }
         }
-        for leader in leaders {
-            if leases.tasks().holder_of(leader).is_some() {
-                leases.ahead.add_leader(leader);
+        for watched_task in watched_tasks {
+            if leases.tasks().holder_of(watched_task).is_some() {
+                leases.ahead.add_leader(watched_task);
             }
         }
         released
@@ -205,7 +209,7 @@ impl Dependents {
 }
 
 impl DurableState {
-    /// Whether a task waits for others.
+    /// Returns whether `task` still has dependencies.
     pub(crate) fn is_dependent(&self, task: TaskId) -> bool {
         !self.dependencies(task).is_empty()
     }
@@ -227,24 +231,24 @@ impl DurableState {
         awaited.next()
     }
 
-    /// Returns the failed tasks that depended on these tasks, directly or indirectly.
-    pub(crate) fn failed_followers(&self, of: impl Iterator<Item = TaskId>) -> Vec<TaskId> {
-        let mut known: BTreeSet<TaskId> = of.collect();
-        let mut followers = Vec::new();
-        // A dependent always has a higher number than its predecessors.
+    /// Returns the failed tasks that depended on `tasks`, directly or indirectly.
+    pub(crate) fn failed_followers(&self, tasks: impl Iterator<Item = TaskId>) -> Vec<TaskId> {
+        let mut affected: BTreeSet<TaskId> = tasks.collect();
+        let mut dependents = Vec::new();
+        // One pass is enough, because a dependent always has a higher number than its predecessors.
         for (task, failed) in self.failed.iter() {
             let mut dependencies = failed.body.dependencies.iter();
-            let follows = dependencies.any(|dependency| {
-                known
+            let depends_on_affected = dependencies.any(|dependency| {
+                affected
                     .range(dependency.first..=dependency.last)
                     .next()
                     .is_some()
             });
-            if follows && known.insert(task) {
-                followers.push(task);
+            if depends_on_affected && affected.insert(task) {
+                dependents.push(task);
             }
         }
-        followers
+        dependents
     }
 
     /// Returns the number of a task's latest retry, or its own number if it was never retried.
@@ -263,17 +267,17 @@ impl DurableState {
             .map_or(Progress::Met, Progress::Impossible)
     }
 
-    /// Returns the retries of the tasks of a dependency.
+    /// Returns the latest retry of each retried task in a dependency's range.
     fn retries_in(&self, dependency: &Dependency) -> impl Iterator<Item = TaskId> {
         let retried = self.failed.retried_in(dependency.first, dependency.last);
         retried.map(|task| self.newest(task))
     }
 
-    /// Returns the open tasks on which a dependency depends.
+    /// Returns the open tasks in a dependency's range, including retries.
     fn open_in(&self, dependency: &Dependency) -> impl Iterator<Item = TaskId> {
-        let own = self.open.range(dependency.first..=dependency.last);
+        let originals = self.open.range(dependency.first..=dependency.last);
         let retries = self.retries_in(dependency);
-        own.map(|(task, _)| task)
+        originals.map(|(task, _)| task)
             .chain(retries.filter(|task| self.open.contains_key(task)))
     }
 
@@ -304,10 +308,10 @@ impl DurableState {
             | DependencyKind::RenamedOutput { .. }
             | DependencyKind::Overlay(_) => {
                 let parts = issued.flat_map(|range| self.unsuccessful.parts_of(range));
-                let own = parts.flat_map(|(range, _)| tasks_of(range));
-                // A task that was retried is judged by its retry.
-                let own = own.filter(|task| self.newest(*task) == *task);
-                own.chain(retried)
+                let originals = parts.flat_map(|(range, _)| tasks_of(range));
+                // Skip tasks that were retried, because only the retry's outcome matters.
+                let originals = originals.filter(|task| self.newest(*task) == *task);
+                originals.chain(retried)
                     .find(|task| self.end_state(*task) != KnownState::Done)
             }
             DependencyKind::Failed => {
@@ -337,8 +341,8 @@ pub(crate) fn await_or_enqueue(
     }
 }
 
-/// Gives a task the outputs of the `met` dependencies. This happens even if the task waits for
-/// more, because its reference keeps the outputs from being deleted.
+/// Adds the outputs of the `met` dependencies to a task's inputs. This is done even if the task has
+/// other unmet dependencies, because its reference keeps the outputs from being deleted.
 pub(crate) fn give_outputs(
     journal: &mut MasterJournal,
     classes: &mut TemplateClasses,
@@ -353,27 +357,28 @@ pub(crate) fn give_outputs(
     };
     let mut built = None;
     let index = match state.fan_ins.get(task) {
-        Some(kept) => kept,
+        Some(cached) => cached,
         None => built.insert(FanIn::of(&open.body)),
     };
-    let (mut made, mut met_weight) = (Vec::new(), 0);
+    let (mut new_inputs, mut met_weight) = (Vec::new(), 0);
     for dependency in BTreeSet::from_iter(met) {
         let Some(name) = dependency.input_name() else {
             continue;
         };
-        // Clients of this release reject both cases at submission.
+        // A task that runs in the user's directory cannot receive inputs, and two inputs cannot
+        // share a name. Current clients reject both cases at submission.
         if template.in_place.is_some() || index.has_rival(&open.body, dependency) {
             return Err(Failure::InputMissing(name.clone()));
         }
-        made.extend(state.made_input(dependency)?);
+        new_inputs.extend(state.made_input(dependency)?);
         met_weight += dependency.weight();
     }
-    let weight: usize = made.iter().map(MadeInput::weight).sum();
+    let weight: usize = new_inputs.iter().map(MadeInput::weight).sum();
     if template.weight() + index.weight + weight > TASK_BYTES_MAX - PROGRESS_BYTES + met_weight {
         return Err(Failure::TooMuchOutput);
     }
     let template = open.template;
-    let digests = made
+    let digests = new_inputs
         .iter()
         .flat_map(|input| &input.files)
         .map(|input| input.file.digest);
@@ -381,7 +386,7 @@ pub(crate) fn give_outputs(
         classes.place_near_outputs(template);
         intermediate_outputs.add_reader(digest);
     }
-    journal.record_before_assignments(MasterEvent::Received(task, made), out);
+    journal.record_before_assignments(MasterEvent::Received(task, new_inputs), out);
     Ok(())
 }
 
@@ -391,11 +396,12 @@ pub(crate) fn fail_dependents(
     leases: &mut Leases,
     failed: BTreeMap<TaskId, Failure>,
 ) -> Vec<Outcome> {
-    // The failed tasks and their successors may have been leased ahead.
+    // Cancel their attempts, because these tasks and their successors may have been sent to a site
+    // early.
     for task in failed.keys() {
         leases.withdraw_successors(state, *task);
         leases.cancel_attempt(state, *task);
     }
-    let given_up = |(task, failure)| outcome_without_site(task, OutcomeKind::GivenUp(failure), 0);
-    failed.into_iter().map(given_up).collect()
+    let to_outcome = |(task, failure)| outcome_without_site(task, OutcomeKind::GivenUp(failure), 0);
+    failed.into_iter().map(to_outcome).collect()
 }

@@ -1,4 +1,5 @@
-//! Leases tasks ahead to the site that holds their open predecessors (F8).
+//! Leases tasks *ahead*: sends a task to the site that holds all its open (unfinished)
+//! predecessors, so that the site can continue the chain without the master (guarantee F8).
 //!
 //! ```text
 //!             lease ahead          predecessors reported           report
@@ -55,7 +56,8 @@ pub(crate) fn lease_ahead(
     let mut batches: BTreeMap<ChildId, Vec<Assigned>> = BTreeMap::new();
     for _ in 0..PLACEMENTS_PER_CALL_MAX {
         let state = journal.state();
-        // Each grant adds a leader. Candidates go first, so that the search is breadth-first.
+        // Each granted task is queued to have its own successors checked. Drain the candidates
+        // before that queue, so that the search is breadth-first.
         if let Some(task) = leases.ahead.pop_candidate() {
             if !state.held.contains(task)
                 && let Some(successor) = as_successor(state, leases, queues, dependents, task)
@@ -70,25 +72,25 @@ pub(crate) fn lease_ahead(
                 let batch = batches.entry(successor.child).or_default();
                 batch.extend(grant(now, journal, leases, queues, successor, out));
             }
-        } else if let Some(leader) = leases.ahead.pop_leader() {
-            add_successors(leases, dependents, leader);
+        } else if let Some(predecessor) = leases.ahead.pop_leader() {
+            add_successors(leases, dependents, predecessor);
         } else {
             break;
         }
     }
     for (child, mut tasks) in batches {
-        // A foreman accepts a lease only after the leases of its predecessors.
+        // Sort by task number, because a foreman must receive predecessors before their successors.
         tasks.sort_unstable_by_key(|assigned| assigned.task);
         leases.assign(journal, &queues.variants, child, tasks, out);
     }
 }
 
-/// Makes the successors of `leader` candidates, up to as many as its site can start at once.
-fn add_successors(leases: &mut Leases, dependents: &Dependents, leader: TaskId) {
-    let holder = leases.tasks().holder_of(leader);
+/// Makes the successors of `predecessor` candidates, up to as many as its site can start at once.
+fn add_successors(leases: &mut Leases, dependents: &Dependents, predecessor: TaskId) {
+    let holder = leases.tasks().holder_of(predecessor);
     if let Some(child) = holder.filter(|child| leases.sched.takes_leases_ahead(*child)) {
-        let most = (leases.sched.slot_count(child) as usize).clamp(BRANCHES_MIN, BRANCHES_MAX);
-        for successor in dependents.waiting_for(leader).take(most) {
+        let limit = (leases.sched.slot_count(child) as usize).clamp(BRANCHES_MIN, BRANCHES_MAX);
+        for successor in dependents.waiting_for(predecessor).take(limit) {
             leases.ahead.add_candidate(successor);
         }
     }
@@ -109,24 +111,25 @@ fn as_successor(
     let dependencies = dependents.open_dependencies(state, task)?;
     let awaited = BTreeSet::from_iter(dependencies.iter().map(|dependency| dependency.last));
     let child = tasks.holder_of(*awaited.first()?)?;
-    // A run that is based on a rejected result is discarded, but its side effects would remain.
-    let is_plain = |task: TaskId| {
+    // Exclude tasks with side effects. A run that is based on a rejected result is discarded, but
+    // its side effects would remain.
+    let has_no_side_effects = |task: TaskId| {
         let described = state.described(task);
         described.is_some_and(|(template, _)| !template.has_side_effects())
     };
-    // A batch is sorted by number, and a site needs the predecessors first.
-    let is_there = |predecessor: &TaskId| {
+    // Each predecessor must have a lower number, so that it comes first in the sorted batch.
+    let is_held_by_child = |predecessor: &TaskId| {
         *predecessor < task
             && tasks.holder_of(*predecessor) == Some(child)
             && !tasks.has_failed(*predecessor)
-            && is_plain(*predecessor)
+            && has_no_side_effects(*predecessor)
     };
-    // An automatic allocation may change before the task starts.
+    // Exclude automatic allocation, because it may change the resources before the task starts.
     let is_fixed = state.described(task)?.0.allocation == AllocationMode::Fixed;
     let is_eligible = leases.sched.takes_leases_ahead(child)
-        && is_plain(task)
+        && has_no_side_effects(task)
         && is_fixed
-        && awaited.iter().all(is_there);
+        && awaited.iter().all(is_held_by_child);
     let template = queues
         .variant_for(state, leases, task)
         .filter(|_| is_eligible)?;
@@ -160,14 +163,15 @@ fn grant(
         attempt_no,
         awaited: successor.awaited,
     };
-    // A restarted master needs the record to check which runs the attempt has followed.
+    // Journal the lease before sending it. A restarted master needs the record to check that the
+    // attempt used the accepted results of its predecessors.
     journal.record_before_assignments(MasterEvent::LeasedAhead(leased), out);
     leases.hold_ahead(journal.state(), task, attempt_no, child);
     leases
         .history
         .add(now, task, TaskEvent::LeasedAhead(attempt_no, child));
     let mut body = journal.state().open.get(&task)?.body.clone();
-    // The site gets only the open dependencies: it knows nothing of tasks that have ended.
+    // Send only the open dependencies, because the site knows nothing about tasks that have ended.
     body.dependencies = successor.dependencies.into();
     Some(Assigned {
         task,

@@ -1,5 +1,5 @@
-//! Resolves a predecessor's output to input files. The output may be a file, a directory, or part
-//! of an archive.
+//! Resolves a dependency on a predecessor's output to a *made input*: the files that the dependent
+//! task receives. The output may be a file, a directory, or part of an archive.
 
 use muster_proto::TaskId;
 use muster_proto::outcome::{Failure, ReturnedFile};
@@ -9,8 +9,8 @@ use crate::DurableState;
 use crate::durable::undelivered::outputs_of;
 
 impl DurableState {
-    /// Returns the input that a dependency gets from a task that has succeeded: a part for each archive
-    /// that may hold some of it.
+    /// Returns the input that a dependency gets from its successful producer. There may be several
+    /// parts, one for each archive that may contain some of the output.
     ///
     /// # Errors
     /// Fails if the task did not return the output, or the output no longer exists.
@@ -19,17 +19,17 @@ impl DurableState {
             return Ok(Vec::new());
         };
         let producer = self.newest(dependency.last);
-        let gone = || Failure::OutputGone(producer, output.clone());
-        let outputs = self.outputs_of(producer).ok_or_else(gone)?;
+        let gone_error = || Failure::OutputGone(producer, output.clone());
+        let outputs = self.outputs_of(producer).ok_or_else(gone_error)?;
         let mut parts = MadeInput::from_outputs(producer, outputs, dependency)?;
-        let Some(made) = parts.last_mut() else {
+        let Some(last_part) = parts.last_mut() else {
             return Ok(parts);
         };
-        if let Some(updated) = self.recomputed.update(made) {
-            *made = updated;
+        if let Some(updated) = self.recomputed.update(last_part) {
+            *last_part = updated;
         }
         let is_at_site = outputs.iter().any(|returned| {
-            returned.location.is_at_site() && returned.name.below(&made.output).is_some()
+            returned.location.is_at_site() && returned.name.below(&last_part.output).is_some()
         });
         let exists = |input: &InputFile| {
             let digest = input.file.digest;
@@ -38,18 +38,19 @@ impl DurableState {
                 || self.lineage.is_pending(digest)
                 || self.reference_count(digest) > 0
         };
-        if is_at_site && !made.files.iter().all(exists) {
-            return Err(gone());
+        if is_at_site && !last_part.files.iter().all(exists) {
+            return Err(gone_error());
         }
         Ok(parts)
     }
 
-    /// Returns the outputs of a task that has run, while they are undelivered, held by its key, or cached.
+    /// Returns a finished task's outputs if the master still has them: because they are
+    /// undelivered, kept for the task's idempotency key, or cached.
     pub(crate) fn outputs_of(&self, task: TaskId) -> Option<&[ReturnedFile]> {
-        let held = || self.keys.get(task)?.held.as_ref();
+        let keyed_outcome = || self.keys.get(task)?.held.as_ref();
         let outputs = match self.undelivered.by_task().get(&task) {
-            Some(waiting) => waiting.outputs(),
-            None => held().and_then(outputs_of),
+            Some(undelivered) => undelivered.outputs(),
+            None => keyed_outcome().and_then(outputs_of),
         };
         outputs.or_else(|| self.output_cache.get(task))
     }

@@ -1,5 +1,5 @@
-//! Recomputes a lost site output that other tasks need, by automatically rerunning the task that
-//! produced it.
+//! Recomputes lost site outputs, which are files that a task left at its site for later tasks. The
+//! master reruns the file's *maker*, the task that produced it.
 //!
 //! A disconnected site may reconnect with its outputs. The master waits as long as the
 //! recomputation would take, and at least for the grace period of a foreman's leases. Whatever the
@@ -41,13 +41,13 @@ impl DurableState {
     /// Returns a copy of `body` whose inputs refer to the latest recomputed outputs.
     fn with_new_inputs(&self, body: &TaskBody) -> TaskBody {
         let mut body = body.clone();
-        for made in body
+        for received in body
             .progress
             .iter_mut()
             .flat_map(|progress| &mut progress.made_inputs)
         {
-            if let Some(new) = self.recomputed.update(made) {
-                *made = new;
+            if let Some(new) = self.recomputed.update(received) {
+                *received = new;
             }
         }
         body
@@ -61,19 +61,19 @@ pub(crate) fn plan_recomputation(
     variants: &mut Variants,
     digest: Digest,
 ) -> Option<Submitted> {
-    let (of, maker) = state.maker_of(digest)?;
+    let (producer, maker) = state.maker_of(digest)?;
     let mut body = state.with_new_inputs(&maker.body);
-    // A maker that is a recomputation itself keeps the number of the user's task.
+    // If the maker was itself a recomputation, keep pointing at the user's original task.
     let progress = body.progress.get_or_insert_default();
-    progress.recomputes.get_or_insert(of);
+    progress.recomputes.get_or_insert(producer);
     let first = state.numbering.next_task();
     if first.0 > TASK_NUMBER_MAX {
         return None;
     }
     let mut templates = state.templates.iter().rev();
-    let known = templates.find(|(_, shared)| shared.template == maker.template);
-    let (template, contents) = match known {
-        Some((known, _)) => (*known, None),
+    let existing = templates.find(|(_, shared)| shared.template == maker.template);
+    let (template, contents) = match existing {
+        Some((existing, _)) => (*existing, None),
         None => (
             variants.number_template(state),
             Some(Arc::clone(&maker.template)),
@@ -81,7 +81,7 @@ pub(crate) fn plan_recomputation(
     };
     Some(Submitted {
         session: RECOMPUTE_SESSION,
-        sequence: of.0,
+        sequence: producer.0,
         template,
         contents,
         first,
@@ -91,16 +91,18 @@ pub(crate) fn plan_recomputation(
     })
 }
 
-/// The input that an attempt lacked, if it stays at a site or is being recomputed.
+/// Returns the input that an attempt lacked, if it is a site output that is still kept or can be
+/// recomputed.
 pub(crate) fn missing_site_output(
     state: &DurableState,
     task: TaskId,
-    ran: &RunResult,
+    run_result: &RunResult,
 ) -> Option<FileRef> {
-    let Err(Failure::InputMissing(name)) = &ran.result else {
+    let Err(Failure::InputMissing(name)) = &run_result.result else {
         return None;
     };
-    // The task needs the recomputed contents, even if a later step still has the old contents.
+    // Do not wait for the old file if the task's inputs have been recomputed. It needs the new
+    // contents, even if a later step still has the old ones.
     if !state
         .recomputed
         .updates(&state.open.get(&task)?.body)
@@ -111,21 +113,21 @@ pub(crate) fn missing_site_output(
     let may_recover = |input: &&InputFile| {
         let digest = input.file.digest;
         let is_kept = state.site_outputs.contains_key(&digest);
-        let may_be_made = state.lineage.is_pending(digest) || state.maker_of(digest).is_some();
-        input.name == *name && (is_kept || may_be_made)
+        let is_recomputable = state.lineage.is_pending(digest) || state.maker_of(digest).is_some();
+        input.name == *name && (is_kept || is_recomputable)
     };
-    // A made input takes precedence over a submitted input of the same name, even if an earlier
-    // step passed the submitted file on as a site output.
-    let made = state
+    // An input received from a predecessor takes precedence over a submitted input of the same
+    // name, even if an earlier step passed the submitted file on as a site output.
+    let received = state
         .open
         .get(&task)?
         .body
         .made_inputs()
         .iter()
-        .flat_map(|made| &made.files);
-    let mut made = made.filter(|input| input.name == *name).peekable();
-    let input = if made.peek().is_some() {
-        made.find(may_recover)
+        .flat_map(|received| &received.files);
+    let mut received = received.filter(|input| input.name == *name).peekable();
+    let input = if received.peek().is_some() {
+        received.find(may_recover)
     } else {
         state.inputs(task).find(may_recover)
     };
@@ -141,27 +143,27 @@ pub(crate) fn update_inputs(
     out: &mut Vec<Effect>,
 ) {
     let state = journal.state();
-    let Some(open) = state
+    let Some(open_task) = state
         .open
         .get(&task)
         .filter(|_| !state.recomputed.is_empty())
     else {
         return;
     };
-    let made = state.recomputed.updates(&open.body);
-    if made.is_empty() {
+    let received = state.recomputed.updates(&open_task.body);
+    if received.is_empty() {
         return;
     }
-    let has_saved = open.body.checkpoint().is_some();
-    let last = AttemptNo {
+    let has_saved = open_task.body.checkpoint().is_some();
+    let last_attempt = AttemptNo {
         epoch: state.epoch,
         n: tasks.get(task).map_or(0, |live| live.attempts),
     };
-    journal.record(MasterEvent::Outdated(task, last), out);
+    journal.record(MasterEvent::Outdated(task, last_attempt), out);
     if has_saved {
         journal.record(MasterEvent::Checkpointed(task, Box::default()), out);
     }
-    journal.record_before_assignments(MasterEvent::Received(task, made), out);
+    journal.record_before_assignments(MasterEvent::Received(task, received), out);
 }
 
 /// Marks the outcomes of tasks that read an input whose contents changed on recomputation.
@@ -171,9 +173,9 @@ pub(crate) fn mark_mixed_inputs(state: &DurableState, outcomes: &mut [Outcome]) 
     }
     for outcome in outcomes {
         if matches!(outcome.kind, OutcomeKind::Ran { .. }) {
-            let open = state.open.get(&outcome.task);
+            let open_task = state.open.get(&outcome.task);
             let mixed =
-                open.and_then(|open| state.recomputed.mixed_input(outcome.task, &open.body));
+                open_task.and_then(|open_task| state.recomputed.mixed_input(outcome.task, &open_task.body));
             outcome.mixed_input = mixed.map(Box::new);
         }
     }
@@ -194,5 +196,6 @@ pub(crate) fn recompute_note(state: &DurableState) -> Option<NoteKind> {
     (tasks > 0).then_some(NoteKind::Recomputing { tasks })
 }
 
-/// The maximum number of status notes on changed outputs. `explain` and the event log show all.
+/// The maximum number of status notes on changed outputs. `muster explain` and the event log show
+/// all of them.
 const MIXTURES_NOTED_MAX: usize = 8;

@@ -1,8 +1,8 @@
-//! The events of a master's journal.
+//! The events in a master's journal. Replaying them rebuilds the master's durable state.
 //!
-//! A record is `kind u8 | schema u8 | payload in postcard`. Kinds and schemas are numbers written
-//! by hand. Records with tasks or results gain tagged fields, and `legacy` reads their earlier
-//! forms. Golden bytes of each are in the tests.
+//! A record is `kind u8 | schema u8 | payload in postcard`. The kind and schema numbers are
+//! assigned by hand. Records that contain tasks or results use tagged fields, so that they can be
+//! extended, and `legacy` reads their older formats. Golden-file tests pin every encoding.
 
 use std::sync::Arc;
 
@@ -24,14 +24,16 @@ use crate::durable::predecessor_runs::LeasedAhead;
 use crate::durable::snapshot::StatePart;
 use crate::users::submit_table::SubmitPart;
 
-/// A fact that a restarted master could not learn again, or only at great cost.
+/// A change to the durable state. Only what a restarted master could not cheaply relearn is
+/// recorded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MasterEvent {
     /// The master started.
     Opened(Opened),
     /// The identifiers that the master chose at a start.
     NewIncarnation(NewIncarnation),
-    /// The master has taken this epoch, to outrank an earlier take-over.
+    /// The master raised its epoch, to outrank another master that was started from a copy of its
+    /// state.
     EpochRaised(Epoch),
     /// The template numbers up to this one are used.
     TemplatesNumbered(u32),
@@ -39,9 +41,9 @@ pub enum MasterEvent {
     SessionsEnded(Vec<u64>),
     /// A user's tasks were accepted.
     Submitted(Submitted),
-    /// Tasks have their outcomes.
+    /// Tasks have finished with these outcomes.
     Accounted(Vec<Outcome>),
-    /// A user has the outcomes of these tasks.
+    /// The outcomes of these tasks were delivered to the user.
     Delivered(Vec<TaskId>),
     /// A child may hold leases from now on.
     Leased(Peer),
@@ -51,23 +53,24 @@ pub enum MasterEvent {
     Kept(Peer, Vec<FileRef>),
     /// No site keeps these outputs any more.
     Freed(Vec<Digest>),
-    /// Failed tasks are retried, given as pairs of old and new number. A new number directly after
-    /// the last used number creates a task.
+    /// Failed tasks are retried, given as `(old, new)` task numbers. If `new` is the next unused
+    /// number, this event also creates that task.
     Retried(Vec<(TaskId, TaskId)>),
-    /// Failed tasks are not kept any longer.
+    /// These failed tasks can no longer be retried.
     Dropped(Vec<TaskId>),
     /// A task saved these files, or received them from other tasks. Only earlier releases write
     /// this event.
     Continued(TaskId, Vec<InputFile>),
-    /// The listed tasks have no unmet dependencies. Earlier releases add the received inputs.
+    /// The listed tasks have no unmet dependencies. Only earlier releases fill in the received
+    /// inputs.
     Ready(Vec<(TaskId, Vec<InputFile>)>),
     /// A task receives these outputs of other tasks as inputs.
     Received(TaskId, Vec<MadeInput>),
-    /// An attempt is leased while predecessors of its task are open.
+    /// An attempt is leased before its task's predecessors have finished.
     LeasedAhead(LeasedAhead),
     /// A task continues from this snapshot.
     Checkpointed(TaskId, Box<Checkpoint>),
-    /// An attempt has failed, and another follows.
+    /// An attempt has failed, and the task will be retried.
     AttemptFailed(TaskId, AttemptNo),
     /// A task's attempts up to this number used outdated inputs, so their results are rejected.
     Outdated(TaskId, AttemptNo),
@@ -75,56 +78,57 @@ pub enum MasterEvent {
     Amended(Amended),
     /// The delivered outputs of these tasks are not kept any longer.
     OutputsDropped(Vec<TaskId>),
-    /// The delivered outcomes of these tasks are undelivered again, because their keys were submitted.
+    /// These outcomes must be delivered again, because their idempotency keys were resubmitted.
     KeysReclaimed(Vec<TaskId>),
-    /// The listed tasks no longer have keys.
+    /// The listed tasks no longer have idempotency keys.
     KeysReleased(Vec<TaskId>),
-    /// The streams of these outcomes are in this file, and not in memory.
+    /// The stdout and stderr of these tasks were moved from memory into the file with this digest.
     StreamsPacked(Digest, Vec<TaskId>),
-    /// A site has read these contents from this path of its data directories.
+    /// A site read the file with this digest from this path in its data directories.
     DataRead(Digest, RelPath),
     /// The path in `DataRead` belongs to this site, a descendant of the foreman that keeps the
     /// file.
     DataSite(Digest, String),
-    /// An invited person submits the next tasks, from the first to the last.
+    /// The named guest submitter is about to submit the tasks in this inclusive range.
     SubmittedBy(TaskId, TaskId, String),
     /// The complete list of drained hosts, which receive no tasks.
     Drained(Vec<DrainWindow>),
-    /// A site has been linked for the first time.
+    /// A site has connected for the first time.
     SiteLinked(String),
     /// A user has said that a lost site will not return.
     SiteForgotten(String),
-    /// A foreman may start these attempts while the master is away.
+    /// Attempts are added to a foreman's reserve, so it may start them while the master is
+    /// unreachable.
     Reserved(Peer, Vec<(TaskId, AttemptNo)>),
     /// The listed tasks have left their reserves.
     Unreserved(Vec<TaskId>),
-    /// An earlier in-place attempt continued after this task had succeeded.
+    /// An earlier attempt kept running in the user's directory after this task had succeeded.
     Overlapped(TaskId),
-    /// The options of open tasks were changed.
+    /// The options of unfinished tasks were changed.
     Updated(MovedTasks),
-    /// The listed open tasks start no new attempt.
+    /// The listed tasks are put on hold, and start no new attempt.
     Held(Vec<TaskRange>),
     /// The listed tasks are no longer held.
     Released(Vec<TaskRange>),
-    /// New or changed rows of the ledger.
+    /// New or changed rows in the usage ledger.
     Used(Vec<UsageRow>),
     /// A part of the snapshot with which a compaction replaces all earlier records.
     Restored(StatePart),
 }
 
-/// A start of the master on its journal.
+/// The record that is written each time the master starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opened {
-    /// The master's id, drawn when the journal was new.
+    /// The master's id, chosen at random when the journal was created.
     pub master: MasterId,
     /// Higher than all earlier epochs. A restart increments it by one.
     pub epoch: Epoch,
 }
 
-/// Accepted tasks.
+/// A batch of accepted tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submitted {
-    /// The session: one submitting command.
+    /// Identifies the client session that submitted the tasks.
     pub session: u64,
     /// The sequence number of the submit in its session.
     pub sequence: u64,
@@ -132,13 +136,13 @@ pub struct Submitted {
     pub template: TemplateId,
     /// The template's contents, if this is its first use.
     pub contents: Option<Arc<Template>>,
-    /// The number of the first task; the others follow.
+    /// The number of the first task. The others are numbered consecutively.
     pub first: TaskId,
     /// The task bodies, in the order of their numbers.
     pub tasks: Vec<TaskBody>,
-    /// What the tasks add to the submit that their template names.
+    /// This batch's contribution to the metadata of its submit.
     pub part: Option<SubmitPart>,
-    /// The key of each task. Empty if the tasks have no keys.
+    /// The idempotency key of each task. Empty if the tasks have no keys.
     pub keys: Vec<WorkKey>,
 }
 
@@ -184,7 +188,7 @@ impl Record for MasterEvent {
             MasterEvent::TemplatesNumbered(count) => write(buffer, 17, PLAIN, count),
             MasterEvent::SessionsEnded(sessions) => write(buffer, 18, PLAIN, sessions),
             MasterEvent::EpochRaised(epoch) => write(buffer, 19, PLAIN, epoch),
-            MasterEvent::Received(task, made) => write(buffer, 20, TAGGED, &(task, made)),
+            MasterEvent::Received(task, inputs) => write(buffer, 20, TAGGED, &(task, inputs)),
             MasterEvent::Checkpointed(task, saved) => write(buffer, 21, TAGGED, &(task, saved)),
             MasterEvent::AttemptFailed(task, number) => write(buffer, 22, PLAIN, &(task, number)),
             MasterEvent::Amended(amended) => write(buffer, 23, TAGGED, amended),
@@ -234,7 +238,7 @@ impl Record for MasterEvent {
             (17, 1) => read(payload).map(MasterEvent::TemplatesNumbered),
             (18, 1) => read(payload).map(MasterEvent::SessionsEnded),
             (19, 1) => read(payload).map(MasterEvent::EpochRaised),
-            (20, TAGGED) => read(payload).map(|(task, made)| MasterEvent::Received(task, made)),
+            (20, TAGGED) => read(payload).map(|(task, inputs)| MasterEvent::Received(task, inputs)),
             (21, TAGGED) => {
                 read(payload).map(|(task, saved)| MasterEvent::Checkpointed(task, saved))
             }
@@ -279,7 +283,8 @@ impl Record for MasterEvent {
             MasterEvent::Ready(tasks) => digests(tasks.iter().flat_map(|(_, inputs)| inputs)),
             MasterEvent::Received(_, made) => digests(made.iter().flat_map(MadeInput::all_files)),
             MasterEvent::Checkpointed(_, checkpoint) => digests(checkpoint.all_files()),
-            // Only a compaction writes `Restored`, and a snapshot comes with the whole store.
+            // `Restored` need not list its files, because it only occurs in a snapshot, which is
+            // always accompanied by the whole store.
             MasterEvent::Restored(_)
             | MasterEvent::Opened(_)
             | MasterEvent::NewIncarnation(_)

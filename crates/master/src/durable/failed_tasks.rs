@@ -15,11 +15,12 @@ use crate::durable::state::OpenTask;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct FailedTasks {
     tasks: BTreeMap<TaskId, OpenTask>,
-    /// The total weight of the task bodies.
+    /// The estimated total size of the task bodies, in bytes.
     weight: u64,
     /// For each producer, the number of failed tasks that have not received its output.
     awaited: BTreeMap<TaskId, u32>,
-    /// Runs of consecutive tasks that were retried under consecutive numbers, by first old number.
+    /// Maps old task numbers to the numbers of their retries. Run-length encoded, and keyed by the
+    /// first old number of each run.
     retried: BTreeMap<u64, RetriedRun>,
 }
 
@@ -30,49 +31,45 @@ struct RetriedRun {
 }
 
 impl FailedTasks {
-    /// Returns the number of tasks that can run again.
     pub fn len(&self) -> usize {
         self.tasks.len()
     }
 
-    /// Whether no task can be retried.
     pub fn is_empty(&self) -> bool {
         self.tasks.is_empty()
     }
 
     /// Iterates over the tasks that can be retried, in order.
     pub fn iter(&self) -> impl Iterator<Item = (TaskId, &OpenTask)> {
-        self.tasks.iter().map(|(task, open)| (*task, open))
+        self.tasks.iter().map(|(task, failed_task)| (*task, failed_task))
     }
 
-    /// Whether a task can run again.
     pub fn contains(&self, task: TaskId) -> bool {
         self.tasks.contains_key(&task)
     }
 
-    /// Returns a task that can run again.
     pub(crate) fn get(&self, task: TaskId) -> Option<&OpenTask> {
         self.tasks.get(&task)
     }
 
-    /// The tasks from `first` to `last` that can be retried.
+    /// Returns the tasks in `first..=last` that can be retried.
     pub(crate) fn kept_in(&self, first: TaskId, last: TaskId) -> impl Iterator<Item = TaskId> {
         self.tasks.range(first..=last).map(|(task, _)| *task)
     }
 
-    /// The tasks whose outputs a retry will need.
+    /// Returns the tasks whose outputs a retry will need.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = TaskId> {
         self.awaited.keys().copied()
     }
 
-    /// The tasks that were submitted again, with their new numbers.
+    /// Returns the old and new number of each retried task.
     pub(crate) fn retried(&self) -> impl Iterator<Item = (TaskId, TaskId)> {
         self.retried.iter().flat_map(|(first, run)| {
             (0..run.count).map(move |n| (TaskId(first + n), TaskId(run.new + n)))
         })
     }
 
-    /// The tasks from `first` to `last` that were retried.
+    /// Returns the tasks in `first..=last` that were retried.
     pub(crate) fn retried_in(&self, first: TaskId, last: TaskId) -> impl Iterator<Item = TaskId> {
         let from = self.run_of(first.0).map_or(first.0, |(from, _)| from);
         let runs = self.retried.range(from..);
@@ -80,7 +77,7 @@ impl FailedTasks {
         tasks.map(TaskId).take_while(move |task| *task <= last)
     }
 
-    /// The new number of a task that was submitted again.
+    /// Returns the number under which `task` was retried, if it was.
     pub fn retried_as(&self, task: TaskId) -> Option<TaskId> {
         let (first, run) = self.run_of(task.0)?;
         Some(TaskId(run.new + (task.0 - first)))
@@ -100,7 +97,7 @@ impl FailedTasks {
         self.take(*oldest, None)
     }
 
-    /// Removes a task that runs again as `new`, or that is not kept any more.
+    /// Removes a task. If `new` is given, records that the task is retried under that number.
     pub(crate) fn take(&mut self, task: TaskId, new: Option<TaskId>) -> Option<OpenTask> {
         if let Some(new) = new {
             self.link(task.0, new.0);
@@ -121,23 +118,23 @@ impl FailedTasks {
         (task - first < run.count).then_some((*first, *run))
     }
 
-    /// Sets the new number of a task. Runs that continue each other are joined.
+    /// Records that `task` is retried as `new`, splitting and merging runs as needed.
     fn link(&mut self, task: u64, new: u64) {
         if let Some((first, run)) = self.run_of(task) {
-            let before = task - first;
-            let after = RetriedRun {
-                new: run.new + before + 1,
-                count: run.count - before - 1,
+            let offset = task - first;
+            let tail = RetriedRun {
+                new: run.new + offset + 1,
+                count: run.count - offset - 1,
             };
             self.retried.insert(
                 first,
                 RetriedRun {
-                    count: before,
+                    count: offset,
                     ..run
                 },
             );
             self.retried
-                .extend((after.count > 0).then_some((task + 1, after)));
+                .extend((tail.count > 0).then_some((task + 1, tail)));
         }
         self.retried.insert(task, RetriedRun { new, count: 1 });
         self.join_at(task.saturating_add(1));

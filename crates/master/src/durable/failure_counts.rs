@@ -37,7 +37,7 @@ impl FailureCounts {
         }
     }
 
-    /// Starts the count again, so that retried tasks are not cancelled at once.
+    /// Resets the count to zero, so that retried tasks are not cancelled immediately.
     pub fn reset(&mut self, template: &Template) {
         if let Some(limit) = template.failure_limit {
             self.failed.remove(&limit);

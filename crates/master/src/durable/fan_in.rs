@@ -1,40 +1,40 @@
 //! Indexes the dependencies of tasks that wait for many outputs, so that each arriving output costs
 //! O(log n).
 //!
-//! An index is derived from its task, and is dropped if the task changes in any other way.
+//! An index is derived from its task's body. It is updated when the task receives an output, and
+//! dropped if the task changes in any other way.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::task::{Dependency, MadeInput, TaskBody};
 use muster_proto::{RelPath, TaskId};
 
-/// The indexes of the open tasks that wait for many outputs.
+/// The indexes of the unfinished tasks that wait for many outputs.
 #[derive(Debug, Default)]
 pub(crate) struct FanIns(BTreeMap<TaskId, FanIn>);
 
-/// The index of one task.
+/// One task's dependencies, indexed by input name.
 #[derive(Debug)]
 pub(crate) struct FanIn {
     /// The positions of the task's dependencies, by input name.
     awaited: BTreeMap<RelPath, BTreeSet<usize>>,
     /// The names of the inputs that the task has received.
     received: BTreeSet<RelPath>,
-    /// The weight of the task's body.
+    /// The estimated size of the task's body, in bytes.
     pub weight: usize,
 }
 
 impl FanIns {
-    /// Returns the index of a task, if it has one.
     pub fn get(&self, task: TaskId) -> Option<&FanIn> {
         self.0.get(&task)
     }
 
-    /// Takes the index of a task, or builds it.
+    /// Removes and returns a task's index, or builds one if there is none.
     pub fn take(&mut self, task: TaskId, body: &TaskBody) -> FanIn {
         self.0.remove(&task).unwrap_or_else(|| FanIn::of(body))
     }
 
-    /// Keeps an index if its task waits for many more outputs.
+    /// Stores an index if its task still waits for at least `INDEXED_MIN` outputs.
     pub fn keep(&mut self, task: TaskId, index: FanIn) {
         if index.awaited.len() >= INDEXED_MIN {
             self.0.insert(task, index);
@@ -60,33 +60,33 @@ impl FanIn {
     /// Builds the index of a task.
     pub fn of(body: &TaskBody) -> FanIn {
         let mut awaited: BTreeMap<RelPath, BTreeSet<usize>> = BTreeMap::new();
-        for (at, dependency) in body.dependencies.iter().enumerate() {
+        for (position, dependency) in body.dependencies.iter().enumerate() {
             if let Some(name) = dependency.input_name() {
-                awaited.entry(name.clone()).or_default().insert(at);
+                awaited.entry(name.clone()).or_default().insert(position);
             }
         }
         FanIn {
             awaited,
-            received: (body.made_inputs().iter().map(|made| made.name.clone())).collect(),
+            received: (body.made_inputs().iter().map(|input| input.name.clone())).collect(),
             weight: body.weight(),
         }
     }
 
-    /// Whether another dependency of `body` gives an input of the same name.
+    /// Returns whether another dependency of `body` provides an input with the same name.
     pub fn has_rival(&self, body: &TaskBody, dependency: &Dependency) -> bool {
         let same_name = dependency
             .input_name()
             .and_then(|name| self.awaited.get(name));
-        (same_name.into_iter().flatten()).any(|at| body.dependencies[*at] != *dependency)
+        (same_name.into_iter().flatten()).any(|position| body.dependencies[*position] != *dependency)
     }
 
-    /// Adds `made` to the inputs of `body`, replacing the dependencies and inputs with the same
-    /// names. Returns the replaced inputs.
-    pub fn receive(&mut self, body: &mut TaskBody, made: &[MadeInput]) -> Vec<MadeInput> {
-        let names: BTreeSet<&RelPath> = made.iter().map(|input| &input.name).collect();
+    /// Adds `inputs` to `body`, replacing the dependencies and inputs with the same names. Returns
+    /// the replaced inputs.
+    pub fn receive(&mut self, body: &mut TaskBody, inputs: &[MadeInput]) -> Vec<MadeInput> {
+        let names: BTreeSet<&RelPath> = inputs.iter().map(|input| &input.name).collect();
         for name in &names {
-            while let Some(at) = self.awaited.get_mut(*name).and_then(BTreeSet::pop_last) {
-                self.remove_dependency(body, at);
+            while let Some(position) = self.awaited.get_mut(*name).and_then(BTreeSet::pop_last) {
+                self.remove_dependency(body, position);
             }
             self.awaited.remove(*name);
         }
@@ -98,26 +98,26 @@ impl FanIn {
             let is_replaced = |input: &mut MadeInput| names.contains(&input.name);
             replaced.extend(progress.made_inputs.extract_if(.., is_replaced));
         }
-        progress.made_inputs.extend_from_slice(made);
+        progress.made_inputs.extend_from_slice(inputs);
         self.received.extend(names.into_iter().cloned());
-        self.weight += made.iter().map(MadeInput::weight).sum::<usize>();
+        self.weight += inputs.iter().map(MadeInput::weight).sum::<usize>();
         self.weight -= replaced.iter().map(MadeInput::weight).sum::<usize>();
         replaced
     }
 
-    /// Removes a dependency, and puts the last one in its place.
-    fn remove_dependency(&mut self, body: &mut TaskBody, at: usize) {
-        self.weight -= body.dependencies.swap_remove(at).weight();
-        let moved = body.dependencies.get(at).and_then(Dependency::input_name);
+    /// Swap-removes a dependency, and updates the position of the one that moved.
+    fn remove_dependency(&mut self, body: &mut TaskBody, position: usize) {
+        self.weight -= body.dependencies.swap_remove(position).weight();
+        let moved = body.dependencies.get(position).and_then(Dependency::input_name);
         if let Some(positions) = moved.and_then(|name| self.awaited.get_mut(name)) {
             positions.remove(&body.dependencies.len());
-            positions.insert(at);
+            positions.insert(position);
         }
     }
 }
 
-/// An index is kept only for at least this many awaited outputs, and is otherwise rebuilt each
-/// time.
+/// The minimum number of awaited outputs for which an index is stored. A smaller index is rebuilt
+/// each time.
 const INDEXED_MIN: usize = 16;
 
 #[cfg(test)]
@@ -148,7 +148,7 @@ mod tests {
             let (mut index, mut received) = (FanIn::of(&body), BTreeSet::new());
             for _ in 0..80 {
                 let number = rng.below(50);
-                let made = MadeInput {
+                let input = MadeInput {
                     overlay: None,
                     producer: TaskId(number),
                     output: name(number),
@@ -157,13 +157,13 @@ mod tests {
                     pack: None,
                 };
 
-                let replaced = index.receive(&mut body, &[made]);
+                let replaced = index.receive(&mut body, &[input]);
 
                 awaited.retain(|dependency| dependency.input_name() != Some(&name(number)));
                 awaited.sort();
-                let mut left = body.dependencies.to_vec();
-                left.sort();
-                assert_eq!(left, awaited, "seed {seed}");
+                let mut remaining = body.dependencies.to_vec();
+                remaining.sort();
+                assert_eq!(remaining, awaited, "seed {seed}");
                 assert_eq!(replaced.is_empty(), received.insert(number));
                 assert_eq!(body.made_inputs().len(), received.len());
                 assert_eq!(index.weight, body.weight());

@@ -1,7 +1,9 @@
-//! The durable facts that give each task number and attempt number one meaning (M11).
+//! The durable history that keeps task and attempt numbers unambiguous across restarts and restores
+//! (guarantee M11).
 //!
-//! A copy of a master's state does not know what the original did after the copy. Children may
-//! hold attempts of either. `starts` chooses the numbers that keep the two apart.
+//! A master that starts from a copy of the state does not know what the original did after the copy
+//! was made, and children may hold attempts from either master. `attempts::starts` chooses numbers
+//! that keep the two apart.
 
 use muster_proto::limits::{ISSUED_RANGES_MAX, TAKE_OVER_EPOCHS};
 use muster_proto::numbering::Numbering;
@@ -11,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DurableState, Opened};
 
-/// The record that follows [`Opened`] at each start: where the numbers of this process begin.
+/// The record that follows [`Opened`] at each start. It says where this process's numbering begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewIncarnation {
     /// A random identifier of this start.
     pub incarnation: Incarnation,
-    /// Identifies the directory of the journal.
+    /// Identifies the journal's directory, so that a copied or moved state can be detected.
     pub location: u64,
     /// How many task numbers are skipped. Nonzero if and only if the state may be a copy.
     pub skipped_tasks: u64,
@@ -24,29 +26,31 @@ pub struct NewIncarnation {
     pub template_count: u32,
 }
 
-/// The earlier starts of a master. A part of the journal's format.
+/// What the master remembers about its earlier starts. This is part of the journal format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartHistory {
-    /// Identifies the directory of the journal at the last start that recorded it.
+    /// The journal directory's identifier at the last start that recorded one.
     pub location: Option<u64>,
     /// The epoch of the last start on a copied state.
     pub copy_epoch: Epoch,
-    /// Inclusive ranges of epochs that only take-overs from other copies can have used.
+    /// Inclusive ranges of skipped epochs that can only belong to masters started from other
+    /// copies.
     pub foreign_epochs: Vec<(Epoch, Epoch)>,
 }
 
 impl DurableState {
-    /// Identifies the directory of the journal at the last start.
+    /// Returns the journal directory's identifier at the last start.
     pub fn location(&self) -> Option<u64> {
         self.starts.location
     }
 
-    /// Whether an attempt from an earlier `epoch` ran the same task, with the same inputs, that the
-    /// number `task` denotes in this state.
+    /// Returns whether an attempt from an earlier `epoch` ran the same task, with the same inputs,
+    /// that the number `task` denotes in this state.
     pub(crate) fn accepts_earlier_attempt(&self, task: TaskId, epoch: Epoch) -> bool {
         let issued = self.numbering.range_of(task);
         let mut foreign = self.starts.foreign_epochs.iter();
-        // The original master may have run the task with different results of its predecessors.
+        // Reject an attempt from before the copy if the task's inputs were not final, because the
+        // original master may have accepted different results for its predecessors.
         let has_other_inputs =
             epoch < self.starts.copy_epoch && self.dependent_in_copy.contains(task);
         issued.is_some_and(|range| range.epoch <= epoch)
@@ -54,22 +58,22 @@ impl DurableState {
             && !has_other_inputs
     }
 
-    /// Whether the inputs of an open task are not final: it waits for others, or reads an output
-    /// that is computed again if its site loses it.
+    /// Returns whether an unfinished task's inputs may still change, because it waits for other
+    /// tasks or reads an output that is recomputed if its site loses it.
     fn may_get_other_inputs(&self, task: TaskId) -> bool {
-        let made = self
+        let received = self
             .open
             .get(&task)
             .map_or(&[][..], |open| open.body.made_inputs());
-        let mut digests = made
+        let mut digests = received
             .iter()
-            .flat_map(|made| &made.files)
+            .flat_map(|received| &received.files)
             .map(|input| input.file.digest);
         self.is_dependent(task)
             || digests.any(|digest| {
                 self.lineage.maker(digest).is_some() || self.lineage.is_pending(digest)
             })
-            || made
+            || received
                 .iter()
                 .any(|input| self.recomputed.update(input).is_some())
     }

@@ -1,7 +1,8 @@
-//! Maps each person's keys to tasks (U3). This is part of the durable state.
+//! The durable table of idempotency keys. Submitting a key again returns the existing task, so that
+//! one key gives one result even across restarts (guarantee U3). Each submitter has their own keys.
 //!
-//! A key outlasts the delivery of its task. The table then holds a successful outcome with its
-//! files, so that an application that has crashed gets the result again.
+//! A key is kept after its task's outcome is delivered. The table then holds a successful outcome
+//! with its files, so that an application that has crashed gets the result again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::DurableState;
 use crate::durable::state::for_each_file;
 
-/// The key of a task. A part of the journal's format.
+/// A task's key and what is kept for it. This is part of the journal format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyEntry {
     /// The invited person who submitted the task, or `None` for the project's owner.
@@ -32,14 +33,14 @@ pub struct KeyEntry {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyTable {
     entries: BTreeMap<TaskId, KeyEntry>,
-    /// The tasks of a person's key: at most one for each directory.
+    /// The tasks for each key name and submitter. There is at most one task per submit directory.
     by_name: BTreeMap<([u8; 16], Option<String>), Vec<TaskId>>,
     /// The digest of each task's submit directory, if the client sent the directory.
     pub directories: BTreeMap<TaskId, u64>,
 }
 
 impl KeyTable {
-    /// Returns the tasks that a person's key names.
+    /// Returns the tasks that `person` submitted under `key`.
     pub fn find(&self, person: Option<&str>, key: &WorkKey) -> &[TaskId] {
         self.by_name
             .get(&(key.name, person.map(str::to_owned)))
@@ -54,21 +55,19 @@ impl KeyTable {
         key: &WorkKey,
         directory: Option<u64>,
     ) -> Option<TaskId> {
-        let is_rival = |task: &TaskId| {
+        let has_same_directory = |task: &TaskId| {
             self.directories
                 .get(task)
                 .zip(directory)
-                .is_none_or(|(own, other)| *own == other)
+                .is_none_or(|(task_directory, other)| *task_directory == other)
         };
-        self.find(person, key).iter().copied().find(is_rival)
+        self.find(person, key).iter().copied().find(has_same_directory)
     }
 
-    /// Returns the key of a task.
     pub fn get(&self, task: TaskId) -> Option<&KeyEntry> {
         self.entries.get(&task)
     }
 
-    /// Iterates over the tasks with their keys.
     pub fn iter(&self) -> impl Iterator<Item = (TaskId, &KeyEntry)> {
         self.entries.iter().map(|(task, entry)| (*task, entry))
     }
@@ -83,7 +82,8 @@ pub(crate) fn directory_of(template: &Template) -> Option<u64> {
         .map(u64::from_le_bytes)
 }
 
-/// Returns the options that no update can change, without a task's identity and inputs.
+/// Returns `template` reduced to the options that a user cannot change after submission. Inputs and
+/// submitter details are cleared too.
 fn fixed_options(template: &Template) -> Template {
     Template {
         environment: Vec::new(),
@@ -100,7 +100,7 @@ fn fixed_options(template: &Template) -> Template {
 }
 
 impl DurableState {
-    /// Gives a task its key.
+    /// Adds a task's key, and references the files of the outcome that it holds, if any.
     pub(crate) fn bind_key(&mut self, task: TaskId, entry: KeyEntry) {
         if let Some(outcome) = &entry.held {
             for_each_file(outcome, |digest| self.add_reference(digest));
@@ -127,20 +127,20 @@ impl DurableState {
         Some(entry)
     }
 
-    /// Notes the inputs of an open task that has succeeded, if it has a key.
+    /// Records the digest of a keyed task's inputs when it succeeds.
     pub(crate) fn note_key_inputs(&mut self, task: TaskId) {
         if self.keys.get(task).is_none() {
             return;
         }
         let described = self.described(task);
-        let inputs = described.map(|(template, open)| self.inputs_digest(template, &open.body));
+        let inputs = described.map(|(template, open_task)| self.inputs_digest(template, &open_task.body));
         self.keys
             .entries
             .entry(task)
             .and_modify(|entry| entry.inputs = inputs);
     }
 
-    /// Keeps a delivered outcome, if it is the success of a task with a key.
+    /// Keeps a delivered outcome if the task succeeded and has a key.
     pub(crate) fn hold_for_key(&mut self, outcome: &Outcome) {
         if let Some(entry) = self.keys.entries.get_mut(&outcome.task)
             && outcome.is_done()
@@ -161,12 +161,13 @@ impl DurableState {
         }
     }
 
-    /// Whether a task is neither open nor undelivered.
+    /// Returns whether a task has finished and its outcome has been delivered.
     pub(crate) fn is_delivered(&self, task: TaskId) -> bool {
         !self.open.contains_key(&task) && !self.undelivered.contains_key(&task)
     }
 
-    /// Whether the key's `earlier` task can provide the result for a newly submitted task.
+    /// Returns whether `earlier`, the existing task for a key, can provide the result for a newly
+    /// submitted task.
     pub(crate) fn continues_key(
         &self,
         earlier: TaskId,
@@ -178,12 +179,13 @@ impl DurableState {
             return false;
         };
         let inputs = match self.described(earlier) {
-            Some((earlier_template, open)) => (entry.key.options == key.options
+            Some((earlier_template, open_task)) => (entry.key.options == key.options
                 || fixed_options(earlier_template) == fixed_options(template))
-            .then(|| self.inputs_digest(earlier_template, &open.body)),
+            .then(|| self.inputs_digest(earlier_template, &open_task.body)),
             None => entry.inputs,
         };
-        // Task numbers only grow, so a predecessor with a higher number has been resubmitted.
+        // The earlier task is outdated if a predecessor has a higher number, because that
+        // predecessor was resubmitted after it.
         let mut awaited = body
             .dependencies
             .iter()
@@ -204,7 +206,7 @@ impl DurableState {
     /// Returns a digest of the names and contents of a task's inputs. Another task's output is
     /// identified by its contents if they are known, and otherwise by its producer.
     fn inputs_digest(&self, template: &Template, body: &TaskBody) -> u64 {
-        let (mut made, mut awaited) = (body.made_inputs().to_vec(), BTreeSet::new());
+        let (mut received, mut awaited) = (body.made_inputs().to_vec(), BTreeSet::new());
         for dependency in &body.dependencies {
             let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
                 continue;
@@ -213,12 +215,12 @@ impl DurableState {
             let is_done =
                 !self.open.contains_key(&producer) && self.end_state(producer) == KnownState::Done;
             match self.made_input(dependency) {
-                Ok(parts) if is_done => made.extend(parts),
+                Ok(parts) if is_done => received.extend(parts),
                 Ok(_) | Err(_) => drop(awaited.insert((producer, output, name))),
             }
         }
         let files = template.inputs.iter().chain(&body.inputs);
-        let files = files.chain(made.iter().flat_map(MadeInput::all_files));
+        let files = files.chain(received.iter().flat_map(MadeInput::all_files));
         let files =
             BTreeSet::from_iter(files.map(|input: &InputFile| (&input.name, input.file.digest)));
         let (mut bytes, mut digest) = (Vec::new(), [0; 8]);

@@ -32,7 +32,7 @@ enum Part {
 
 type OpenTasks = Vec<(TaskId, TemplateId, TaskBody)>;
 
-/// The last schema of records with tasks.
+/// The last legacy schema version for records that contain tasks.
 const TASK_SCHEMA: u8 = 4;
 
 /// Decodes a record in a legacy format. An unknown kind or schema must come from a later release.

@@ -1,5 +1,6 @@
-//! The lineage of site outputs: the tasks that made them, so that lost outputs can be computed
-//! again.
+//! The lineage of site outputs, which are files that stay at the site where they were produced. For
+//! each file it keeps the *maker*, the task that produced it, so that a lost file can be
+//! recomputed.
 //!
 //! The lineage is part of the durable state, so replaying the journal restores it.
 //!
@@ -20,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::durable::recomputed::Recomputed;
 use crate::durable::snapshot::{ITEM_BYTES, StatePart};
 
-/// Tasks whose outputs stay at a site, and the tasks that the master submits itself to recompute lost ones.
+/// The makers of site outputs, and the tasks that are recomputing lost outputs.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
     makers: BTreeMap<TaskId, Maker>,
@@ -28,7 +29,7 @@ pub struct Lineage {
     made: BTreeMap<Digest, TaskId>,
     /// Pairs of a file and a task that has the file both as an input and as an output.
     passed_on: BTreeSet<(Digest, TaskId)>,
-    /// Tasks that recompute outputs, with these outputs.
+    /// The outputs that each recomputation task is expected to produce.
     recomputing: BTreeMap<TaskId, Vec<Digest>>,
     /// All outputs that are being recomputed.
     pending: BTreeSet<Digest>,
@@ -36,13 +37,14 @@ pub struct Lineage {
     needed: BTreeMap<Digest, u32>,
     /// Files that makers have stopped needing since the last `take_unneeded`.
     unneeded: Vec<Digest>,
-    /// Outputs that no site keeps any more. They can be made again for the makers that need them.
+    /// Outputs that no site keeps any more, but that are inputs of other makers and can be
+    /// recomputed.
     gone: BTreeSet<Digest>,
     /// The first task that has read each output.
     pub(crate) readers: BTreeMap<Digest, TaskId>,
 }
 
-/// A task whose outputs stay at a site, as it was submitted.
+/// Everything needed to rerun a task that produced site outputs.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Maker {
     /// The template with which the task ran.
@@ -55,7 +57,7 @@ pub struct Maker {
     outputs: Vec<Digest>,
 }
 
-/// The part of a [`Maker`] that a compaction writes beside its template.
+/// A [`Maker`] without its template, as stored in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MadeOutputs {
     /// The task-specific part of the description.
@@ -83,13 +85,13 @@ impl Lineage {
         self.makers.keys().next().copied()
     }
 
-    /// The task that made `digest`.
+    /// Returns the task that produced `digest`.
     pub fn maker(&self, digest: Digest) -> Option<(TaskId, &Maker)> {
         let task = *self.made.get(&digest)?;
         Some((task, self.makers.get(&task)?))
     }
 
-    /// The tasks that have passed these contents on unchanged.
+    /// Returns the tasks that have `digest` both as an input and as an output.
     pub(crate) fn passers(&self, digest: Digest) -> impl Iterator<Item = (TaskId, &Maker)> {
         let entries = self
             .passed_on
@@ -97,17 +99,18 @@ impl Lineage {
         entries.filter_map(|(_, task)| Some((*task, self.makers.get(task)?)))
     }
 
-    /// Whether a site output has no source, so that only the master's own copy can replace it.
+    /// Returns whether tasks only passed the file on. It cannot be recomputed, so only the master's
+    /// own copy can replace it.
     pub fn is_only_passed_on(&self, digest: Digest) -> bool {
         !self.made.contains_key(&digest) && self.passers(digest).next().is_some()
     }
 
-    /// Whether an output is being recomputed.
+    /// Returns whether an output is being recomputed.
     pub fn is_pending(&self, digest: Digest) -> bool {
         self.pending.contains(&digest)
     }
 
-    /// The outputs that `task` recomputes; none if a user submitted it.
+    /// Returns the outputs that `task` recomputes. Empty if a user submitted the task.
     pub fn recomputed_by(&self, task: TaskId) -> &[Digest] {
         self.recomputing.get(&task).map_or(&[], Vec::as_slice)
     }
@@ -117,14 +120,15 @@ impl Lineage {
         self.recomputing.len()
     }
 
-    /// Whether a file is an input of a task that may run again, and cannot be made again itself.
+    /// Returns whether a file must be kept, because it is a maker's input and cannot be recomputed
+    /// itself.
     pub fn needs(&self, digest: Digest) -> bool {
         self.needed.contains_key(&digest) && !self.made.contains_key(&digest)
     }
 
-    /// Notes that `task` recomputes the outputs of the task `of`.
-    pub(crate) fn begin(&mut self, task: TaskId, of: TaskId, bodies: &[TaskBody]) {
-        let maker = self.makers.get(&of);
+    /// Records that `task` recomputes the outputs of `original`.
+    pub(crate) fn begin(&mut self, task: TaskId, original: TaskId, bodies: &[TaskBody]) {
+        let maker = self.makers.get(&original);
         let mut outputs = maker.map_or_else(Vec::new, |maker| maker.outputs.clone());
         // The task's own inputs are excluded, so that it does not wait for itself.
         let shared = maker.into_iter().flat_map(|maker| maker.template.files());
@@ -133,7 +137,7 @@ impl Lineage {
             .map(|input| input.file.digest)
             .collect();
         outputs.retain(|digest| {
-            !inputs.contains(digest) && self.made.get(digest).is_none_or(|source| *source == of)
+            !inputs.contains(digest) && self.made.get(digest).is_none_or(|source| *source == original)
         });
         self.pending.extend(&outputs);
         self.recomputing.insert(task, outputs);
@@ -151,7 +155,7 @@ impl Lineage {
         is_kept: impl Fn(&Digest) -> bool,
     ) -> Option<Recomputed> {
         let wanted = self.recomputing.remove(&outcome.task);
-        let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+        let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind else {
             for digest in wanted.iter().flatten() {
                 self.pending.remove(digest);
                 if self.gone.contains(digest) || !self.made.contains_key(digest) {
@@ -160,10 +164,10 @@ impl Lineage {
             }
             return wanted.map(|_| Recomputed::default());
         };
-        let has_read = wanted.is_none()
+        let tracks_reads = wanted.is_none()
             && !(self.makers.is_empty() && self.pending.is_empty())
-            && !matches!(ran.result, Err(Failure::InputMissing(_)));
-        if has_read {
+            && !matches!(run_result.result, Err(Failure::InputMissing(_)));
+        if tracks_reads {
             for digest in template
                 .files()
                 .chain(body.files())
@@ -177,24 +181,25 @@ impl Lineage {
                 }
             }
         }
-        // Outputs that were sent to the master keep the original task's version, as do symbolic
-        // links and empty directories.
+        // Outputs that went to the master, including symbolic links and empty directories, keep
+        // their version from the original run. If there are any, treat the original task as a
+        // reader of the old contents.
         let is_sent_to_master = |output: &ReturnedFile| output.is_archive() || output.is_for_user();
         let origin = body
             .progress
             .as_ref()
             .and_then(|progress| progress.recomputes);
-        let first_run = origin.filter(|_| ran.outputs.iter().any(is_sent_to_master));
-        let outputs: Vec<Digest> = ran
+        let first_run = origin.filter(|_| run_result.outputs.iter().any(is_sent_to_master));
+        let outputs: Vec<Digest> = run_result
             .staying()
             .map(|file| file.digest)
             .filter(is_kept)
             .collect();
-        if !outputs.is_empty() && ran.result.is_ok() {
+        if !outputs.is_empty() && run_result.result.is_ok() {
             let maker = Maker {
                 template: Arc::clone(template),
                 body,
-                wall: ran.measured.wall,
+                wall: run_result.measured.wall,
                 outputs,
             };
             self.add_maker(outcome.task, maker, wanted.as_deref().unwrap_or_default());
@@ -204,9 +209,10 @@ impl Lineage {
             self.pending.remove(&digest);
             if self.made.get(&digest) != Some(&outcome.task) {
                 changed.reader = changed.reader.or(self.readers.get(&digest).copied());
-                // After a failed recomputation, the site may still reconnect with the output.
-                changed.lost.extend(ran.result.is_ok().then_some(digest));
-                match origin.filter(|_| ran.result.is_ok()) {
+                // Report the old contents as lost only after a successful rerun. After a failed
+                // one, the site may still reconnect with them.
+                changed.lost.extend(run_result.result.is_ok().then_some(digest));
+                match origin.filter(|_| run_result.result.is_ok()) {
                     Some(origin) => self.forget_of(digest, origin),
                     None => self.forget(digest),
                 }
@@ -216,7 +222,7 @@ impl Lineage {
             changed.reader = changed.reader.or(first_run);
         }
         changed.outputs.extend(
-            ran.outputs
+            run_result.outputs
                 .iter()
                 .filter(|output| output.location.is_at_site())
                 .cloned(),
@@ -231,25 +237,27 @@ impl Lineage {
         for digest in &maker.outputs {
             self.gone.remove(digest);
         }
-        // Contents that another maker reads may be an ancestor of this task, as in `gzip` and `gunzip`.
+        // Do not become the source of a file that another maker reads. It may be an ancestor of
+        // this task, as with `gzip` followed by `gunzip`, which would create a cycle.
         maker.outputs.retain(|digest| {
             inputs.contains(digest) || !self.needed.contains_key(digest) || wanted.contains(digest)
         });
         if maker.outputs.is_empty() {
             return;
         }
-        let own = maker
+        let produced = maker
             .outputs
             .iter()
             .filter(|digest| !inputs.contains(digest));
         let replaced =
-            Vec::from_iter(own.filter_map(|digest| Some((*digest, *self.made.get(digest)?))));
+            Vec::from_iter(produced.filter_map(|digest| Some((*digest, *self.made.get(digest)?))));
         // Insert first, because a replaced source may be the last maker that needs an input.
         self.insert_maker(task, maker);
         self.remove_entries(replaced);
     }
 
-    /// Notes that a site keeps contents again, which it may have read from its data.
+    /// Records that a site has the file again, for example after reading it from its data
+    /// directories.
     pub(crate) fn note_kept(&mut self, digest: Digest) {
         self.gone.remove(&digest);
     }
@@ -275,7 +283,7 @@ impl Lineage {
     /// Forgets that `origin` produced a file, because its rerun did not reproduce the file. Later
     /// steps that passed the file on keep their entries.
     fn forget_of(&mut self, digest: Digest, origin: TaskId) {
-        let is_own = |(_, task): &(Digest, TaskId)| {
+        let belongs_to_origin = |(_, task): &(Digest, TaskId)| {
             let progress = self
                 .makers
                 .get(task)
@@ -286,7 +294,7 @@ impl Lineage {
                     .unwrap_or(*task)
                     == origin
         };
-        self.remove_entries(self.entries_of(digest).into_iter().filter(is_own).collect());
+        self.remove_entries(self.entries_of(digest).into_iter().filter(belongs_to_origin).collect());
         self.drop_reader(digest);
     }
 
@@ -321,7 +329,7 @@ impl Lineage {
             let Some(mut maker) = self.makers.remove(&task) else {
                 continue;
             };
-            let before = maker.needed_inputs();
+            let old_inputs = maker.needed_inputs();
             maker.outputs.retain(|output| *output != digest);
             for input in maker.needed_inputs() {
                 *self.needed.entry(input).or_default() += 1;
@@ -329,7 +337,7 @@ impl Lineage {
             if !maker.outputs.is_empty() {
                 self.makers.insert(task, maker);
             }
-            for input in before {
+            for input in old_inputs {
                 let count = self.needed.entry(input).or_insert(1);
                 *count -= 1;
                 if *count == 0 {
@@ -354,11 +362,11 @@ impl Lineage {
             (**task, made)
         };
         let makers: Vec<(&TaskId, &Maker)> = self.makers.iter().collect();
-        for alike in makers.chunk_by(|(_, one), (_, next)| one.template == next.template) {
-            let Some((_, first)) = alike.first() else {
+        for same_template in makers.chunk_by(|(_, one), (_, next)| one.template == next.template) {
+            let Some((_, first)) = same_template.first() else {
                 continue;
             };
-            let batches = cut(alike.iter().map(made), |(_, made)| made.weight());
+            let batches = cut(same_template.iter().map(made), |(_, made)| made.weight());
             let template = || Arc::clone(&first.template);
             let batches = batches.into_iter();
             parts.extend(batches.map(|makers| StatePart::Makers(template(), makers)));
@@ -380,13 +388,13 @@ impl Lineage {
         &mut self,
         task: TaskId,
         template: &Arc<Template>,
-        made: &MadeOutputs,
+        stored: &MadeOutputs,
     ) {
         let maker = Maker {
             template: Arc::clone(template),
-            body: made.body.clone(),
-            wall: made.wall,
-            outputs: made.outputs.clone(),
+            body: stored.body.clone(),
+            wall: stored.wall,
+            outputs: stored.outputs.clone(),
         };
         self.insert_maker(task, maker);
     }

@@ -1,11 +1,11 @@
-//! An index of the destinations that open tasks will write to, derived from the tasks.
+//! An index of the paths in site storage that unfinished tasks will write their outputs to.
 
 use std::collections::BTreeMap;
 
 use muster_proto::RelPath;
 use muster_proto::task::{DataPlace, TaskBody};
 
-/// The number of open tasks for each place.
+/// The number of unfinished tasks that will write to each destination.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct OpenDestinations(BTreeMap<DataPlace, u32>);
 
@@ -29,7 +29,8 @@ impl OpenDestinations {
         self.0.is_empty()
     }
 
-    /// Whether a task will write to a place, to a directory above it, or below it.
+    /// Returns whether a task will write to `place`, to one of its ancestors, or to a path inside
+    /// it.
     pub fn covers(&self, place: &DataPlace) -> bool {
         let text = place.path.as_str();
         if let Ok(path) = RelPath::new(&format!("{text}/ ")) {
@@ -45,11 +46,11 @@ impl OpenDestinations {
                 return true;
             }
         }
-        let ends = text
+        let prefix_ends = text
             .match_indices('/')
-            .map(|(at, _)| at)
+            .map(|(index, _)| index)
             .chain([text.len()]);
-        let mut paths = ends.filter_map(|end| RelPath::new(&text[..end]).ok());
+        let mut paths = prefix_ends.filter_map(|end| RelPath::new(&text[..end]).ok());
         paths.any(|path| {
             self.0.contains_key(&DataPlace {
                 site: place.site.clone(),

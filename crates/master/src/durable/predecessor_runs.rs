@@ -1,5 +1,6 @@
-//! Records which results of its predecessors a task that was leased ahead must have used (M10).
-//! This is part of the durable state.
+//! Durable bookkeeping for tasks that are *leased ahead*, that is, sent to a site while their
+//! predecessors are still open (unfinished). An attempt's *basis* identifies the predecessor
+//! results that it used. It must match the results that the master accepted (guarantee M10).
 
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{Basis, LeaseAhead};
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::DurableState;
 
-/// An attempt that is leased while predecessors of its task are open. A part of the journal's format.
+/// The journal record of an attempt that is leased ahead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeasedAhead {
     /// The successor that is leased ahead.
@@ -20,21 +21,23 @@ pub struct LeasedAhead {
 }
 
 impl DurableState {
-    /// Whether an attempt used the accepted runs of its predecessors, as far as those are known.
+    /// Returns whether an attempt used the accepted results of its predecessors, as far as those
+    /// are known.
     ///
-    /// An attempt that was leased ahead fails this test if a child has dropped its `basis`.
+    /// An attempt that was leased ahead also fails this check if a child did not pass its `basis`
+    /// on.
     pub(crate) fn accepts_basis(&self, task: TaskId, attempt_no: AttemptNo, basis: Basis) -> bool {
-        let Some(open) = self.open.get(&task) else {
+        let Some(open_task) = self.open.get(&task) else {
             return true;
         };
-        let lease = open.body.lease_ahead();
+        let lease = open_task.body.lease_ahead();
         match lease.filter(|lease| attempt_no <= lease.attempt_no) {
             Some(lease) => !lease.awaited.is_empty() || basis == lease.basis,
-            None => open.body.dependencies.is_empty(),
+            None => open_task.body.dependencies.is_empty(),
         }
     }
 
-    /// Returns the tasks that were leased ahead of an open task.
+    /// Returns the successors of `task` that are leased ahead.
     pub(crate) fn successors_of(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
         let range = (task, TaskId(0))..=(task, TaskId(u64::MAX));
         self.successors
@@ -47,30 +50,30 @@ impl DurableState {
         let lease = self
             .open
             .get(&task)
-            .and_then(|open| open.body.lease_ahead());
+            .and_then(|open_task| open_task.body.lease_ahead());
         lease.map_or(&[], |lease| &lease.awaited)
     }
 
     pub(crate) fn lease_ahead(&mut self, leased: &LeasedAhead) {
         self.fan_ins.forget(leased.task);
-        let Some(open) = self.open.get_mut(&leased.task) else {
+        let Some(open_task) = self.open.get_mut(&leased.task) else {
             return;
         };
-        let (weight, basis) = (open.body.weight(), open.body.basis());
+        let (old_weight, basis) = (open_task.body.weight(), open_task.body.basis());
         let lease = LeaseAhead {
             attempt_no: leased.attempt_no,
             awaited: leased.awaited.clone(),
             basis,
         };
-        let progress = open.body.progress.get_or_insert_default();
-        let earlier = progress.lease_ahead.replace(lease);
-        self.open_weight = self.open_weight + open.body.weight() - weight;
-        self.forget_predecessors(leased.task, earlier.as_ref());
+        let progress = open_task.body.progress.get_or_insert_default();
+        let old_lease = progress.lease_ahead.replace(lease);
+        self.open_weight = self.open_weight + open_task.body.weight() - old_weight;
+        self.forget_predecessors(leased.task, old_lease.as_ref());
         let pairs = leased.awaited.iter().map(|awaited| (*awaited, leased.task));
         self.successors.extend(pairs);
     }
 
-    /// Adds an outcome to the basis of the tasks that were leased ahead of it.
+    /// Adds an outcome to the expected basis of each successor that is leased ahead.
     pub(crate) fn follow_outcome(&mut self, outcome: &Outcome) {
         let run = match &outcome.kind {
             OutcomeKind::Ran { attempt_no, ran } => Some((*attempt_no, &**ran)),
@@ -79,8 +82,8 @@ impl DurableState {
         for successor in Vec::from_iter(self.successors_of(outcome.task)) {
             self.successors.remove(&(outcome.task, successor));
             self.fan_ins.forget(successor);
-            let open = self.open.get_mut(&successor);
-            let progress = open.and_then(|open| open.body.progress.as_mut());
+            let open_task = self.open.get_mut(&successor);
+            let progress = open_task.and_then(|open_task| open_task.body.progress.as_mut());
             if let Some(lease) = progress.and_then(|progress| progress.lease_ahead.as_mut()) {
                 lease.follow(outcome.task, run);
             }

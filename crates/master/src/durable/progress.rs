@@ -1,4 +1,5 @@
-//! Applies the journal events that change an open or failed task.
+//! Applies the journal events that change the body of an open (unfinished) or failed task. A *made
+//! input* is an input that another task produced. A body's *weight* is its estimated size in bytes.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -18,7 +19,7 @@ impl DurableState {
         });
     }
 
-    /// Lets an open task begin without a checkpoint.
+    /// Discards an open task's checkpoint, so that it starts from scratch.
     pub(crate) fn drop_checkpoint(&mut self, task: TaskId) {
         if self
             .open
@@ -42,24 +43,26 @@ impl DurableState {
 
     /// Gives an open task the outputs of other tasks, replacing dependencies or inputs with the
     /// same names. References are updated incrementally, because thousands may arrive one by one.
-    pub(crate) fn receive_inputs(&mut self, task: TaskId, made: &[MadeInput]) {
+    pub(crate) fn receive_inputs(&mut self, task: TaskId, made_inputs: &[MadeInput]) {
         let Some(OpenTask { body, .. }) = self.open.get_mut(&task) else {
             return;
         };
         let mut index = self.fan_ins.take(task, body);
-        let before = index.weight;
-        let replaced = index.receive(body, made);
-        self.open_weight = self.open_weight + index.weight - before;
+        let old_weight = index.weight;
+        let replaced = index.receive(body, made_inputs);
+        self.open_weight = self.open_weight + index.weight - old_weight;
         self.fan_ins.keep(task, index);
-        self.add_references(made.iter().flat_map(MadeInput::all_files));
+        self.add_references(made_inputs.iter().flat_map(MadeInput::all_files));
         self.remove_references(replaced.iter().flat_map(MadeInput::all_files));
     }
 
-    /// Ends the wait of an open task. Journals of wire version 8 have its made inputs in `found`.
-    pub(crate) fn make_ready(&mut self, task: TaskId, found: &[InputFile]) {
+    /// Marks all of an open task's dependencies as met. Only journals from wire version 8 have
+    /// `legacy_inputs`.
+    pub(crate) fn make_ready(&mut self, task: TaskId, legacy_inputs: &[InputFile]) {
         self.change_task(task, |body| {
-            body.inputs.extend_from_slice(found);
-            // A dependency on a failure stays met even if that task is retried, so it is not kept.
+            body.inputs.extend_from_slice(legacy_inputs);
+            // Remember the met dependencies, so that a retry can wait for them again. Omit a
+            // dependency on a failure, because it stays met even if that task is retried.
             let met = mem::take(&mut body.dependencies).into_iter();
             let met = met.filter(|dependency| {
                 matches!(
@@ -71,7 +74,8 @@ impl DurableState {
         });
     }
 
-    /// Applies a record of wire version 8: files that a task has saved, or that others have made.
+    /// Applies a legacy record from wire version 8. `files` are made inputs if the task still has
+    /// dependencies, and checkpoint files otherwise.
     pub(crate) fn merge_inputs(&mut self, task: TaskId, files: &[InputFile]) {
         self.change_task(task, |body| {
             if body.dependencies.is_empty() {
@@ -88,7 +92,7 @@ impl DurableState {
     }
 
     /// Makes a retried task wait for any predecessors that are also being retried.
-    pub(crate) fn wait_for_retries(&mut self, earlier: TaskId, task: TaskId) {
+    pub(crate) fn wait_for_retries(&mut self, failed_task: TaskId, task: TaskId) {
         let Some(progress) = self
             .open
             .get(&task)
@@ -96,29 +100,29 @@ impl DurableState {
         else {
             return;
         };
-        let made = progress.made_inputs.iter().map(MadeInput::dependency);
-        let again = progress
+        let made_inputs = progress.made_inputs.iter().map(MadeInput::dependency);
+        let reopened = progress
             .met
             .iter()
             .cloned()
-            .chain(made)
+            .chain(made_inputs)
             .filter(|dependency| {
                 let mut retried = self.failed.retried_in(dependency.first, dependency.last);
-                retried.any(|predecessor| self.newest(predecessor) > earlier)
+                retried.any(|predecessor| self.newest(predecessor) > failed_task)
             });
-        let again: BTreeSet<_> = again.collect();
-        if again.is_empty() {
+        let reopened: BTreeSet<_> = reopened.collect();
+        if reopened.is_empty() {
             return;
         }
         self.change_task(task, |body| {
             let progress = body.progress.get_or_insert_default();
             progress
                 .met
-                .retain(|dependency| !again.contains(dependency));
+                .retain(|dependency| !reopened.contains(dependency));
             progress
                 .made_inputs
-                .retain(|input| !again.contains(&input.dependency()));
-            body.dependencies.extend(again);
+                .retain(|input| !reopened.contains(&input.dependency()));
+            body.dependencies.extend(reopened);
         });
     }
 
@@ -130,7 +134,7 @@ impl DurableState {
             self.add_template(template, contents);
         }
         for (task, body) in &amended.tasks {
-            if let Some(before) = self.failed.take(*task, None) {
+            if let Some(old_task) = self.failed.take(*task, None) {
                 self.keep_failed(
                     *task,
                     OpenTask {
@@ -138,7 +142,7 @@ impl DurableState {
                         body: body.clone(),
                     },
                 );
-                self.release(&before);
+                self.release(&old_task);
             }
         }
     }
@@ -149,13 +153,13 @@ impl DurableState {
             return;
         };
         self.fan_ins.forget(task);
-        let (weight, before): (usize, Vec<InputFile>) =
+        let (old_weight, old_files): (usize, Vec<InputFile>) =
             (body.weight(), body.files().cloned().collect());
         change(body);
-        self.open_weight = self.open_weight + body.weight() - weight;
-        let after: Vec<InputFile> = body.files().cloned().collect();
-        self.add_references(&after);
-        self.remove_references(&before);
+        self.open_weight = self.open_weight + body.weight() - old_weight;
+        let new_files: Vec<InputFile> = body.files().cloned().collect();
+        self.add_references(&new_files);
+        self.remove_references(&old_files);
     }
 }
 

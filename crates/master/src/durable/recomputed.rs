@@ -1,5 +1,6 @@
-//! Tracks lost outputs that were recomputed with different contents. Readers get the new version,
-//! and a mix of both versions is reported (M10). This is part of the durable state.
+//! Tracks lost outputs that were recomputed with different contents. Tasks that still need such an
+//! output get the new version, and the user is told if both versions were used (guarantee M10).
+//! This is part of the durable state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +11,16 @@ use muster_proto::wire::ChangedOutputs;
 use muster_proto::{Digest, TaskId};
 use serde::{Deserialize, Serialize};
 
-/// The tasks whose outputs have changed.
+/// The changed outputs, by the task that originally produced them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct RecomputedOutputs(pub BTreeMap<TaskId, Recomputed>);
 
-/// The changed outputs of one task. A part of the journal's format.
+/// The changed outputs of one task. This is part of the journal format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recomputed {
     /// The digests of the lost versions.
     pub lost: Vec<Digest>,
-    /// The site outputs of the last run.
+    /// The outputs that the latest rerun left at its site.
     pub outputs: Vec<ReturnedFile>,
     /// The first task that read a lost version, or the producer itself if other outputs of its
     /// earlier run remain.
@@ -27,35 +28,34 @@ pub struct Recomputed {
 }
 
 impl RecomputedOutputs {
-    /// Whether no output has changed.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Notes that the outputs of `producer` have changed, merging this with earlier changes.
     pub fn add(&mut self, producer: TaskId, new: Recomputed) {
-        let known = self.0.entry(producer).or_default();
-        known.lost.extend(new.lost);
-        known
+        let entry = self.0.entry(producer).or_default();
+        entry.lost.extend(new.lost);
+        entry
             .lost
-            .drain(..known.lost.len().saturating_sub(FILES_PER_TASK_MAX));
-        (known.outputs, known.reader) = (new.outputs, known.reader.or(new.reader));
+            .drain(..entry.lost.len().saturating_sub(FILES_PER_TASK_MAX));
+        (entry.outputs, entry.reader) = (new.outputs, entry.reader.or(new.reader));
         if self.0.len() > RECOMPUTED_TASKS_MAX {
             self.0.pop_first();
         }
     }
 
     /// Returns the recomputed version of an input, if the input refers to lost contents.
-    pub fn update(&self, made: &MadeInput) -> Option<MadeInput> {
-        let changed = self.0.get(&made.producer)?;
+    pub fn update(&self, made_input: &MadeInput) -> Option<MadeInput> {
+        let changed = self.0.get(&made_input.producer)?;
         let is_lost = |input: &InputFile| changed.lost.contains(&input.file.digest);
-        if !made.files.iter().any(is_lost) {
+        if !made_input.files.iter().any(is_lost) {
             return None;
         }
         // The new run may have produced different files in a directory, so the list is rebuilt.
         let renamed = |output: &ReturnedFile| {
             Some(InputFile {
-                name: output.name.moved(&made.output, &made.name)?,
+                name: output.name.moved(&made_input.output, &made_input.name)?,
                 ..output.to_input()
             })
         };
@@ -68,10 +68,10 @@ impl RecomputedOutputs {
         let is_sent_to_master = |input: &&InputFile| {
             !is_lost(input) && !names.contains(&input.name) && !digests.contains(&input.file.digest)
         };
-        files.extend(made.files.iter().filter(is_sent_to_master).cloned());
-        (files != made.files).then(|| MadeInput {
+        files.extend(made_input.files.iter().filter(is_sent_to_master).cloned());
+        (files != made_input.files).then(|| MadeInput {
             files,
-            ..made.clone()
+            ..made_input.clone()
         })
     }
 
@@ -79,24 +79,24 @@ impl RecomputedOutputs {
     pub fn updates(&self, body: &TaskBody) -> Vec<MadeInput> {
         body.made_inputs()
             .iter()
-            .filter_map(|made| self.update(made))
+            .filter_map(|made_input| self.update(made_input))
             .collect()
     }
 
     /// Returns a recomputed input of the finished `task` whose lost version some task has read.
     pub fn mixed_input(&self, task: TaskId, body: &TaskBody) -> Option<MixedInput> {
-        body.made_inputs().iter().find_map(|made| {
-            let own = self.update(made).map(|_| task);
-            let earlier_reader = self.0.get(&made.producer)?.reader.or(own)?;
+        body.made_inputs().iter().find_map(|made_input| {
+            let self_as_reader = self.update(made_input).map(|_| task);
+            let earlier_reader = self.0.get(&made_input.producer)?.reader.or(self_as_reader)?;
             Some(MixedInput {
-                producer: made.producer,
+                producer: made_input.producer,
                 earlier_reader,
             })
         })
     }
 
-    /// Returns whether the outputs of `first` have changed, and the last task of the range to which
-    /// that answer applies.
+    /// Returns whether the outputs of task `first` have changed, and the last task in
+    /// `first..=last` up to which the answer is the same.
     pub fn state_of_range(&self, first: TaskId, last: TaskId) -> (ChangedOutputs, TaskId) {
         match self.0.range(first..=last).next() {
             Some((task, _)) if *task > first => (ChangedOutputs::None, TaskId(task.0 - 1)),
@@ -113,7 +113,7 @@ impl RecomputedOutputs {
         }
     }
 
-    /// Returns the outputs whose lost contents were read, the latest first.
+    /// Returns the producers whose lost outputs some task has read, highest task number first.
     pub fn mixed(&self) -> impl Iterator<Item = MixedInput> {
         self.0.iter().rev().filter_map(|(producer, changed)| {
             Some(MixedInput {

@@ -1,4 +1,5 @@
-//! The durable table of reserves: which site may start which waiting task without the master.
+//! The durable table of reserves. A site's reserve is the set of waiting tasks that it may start
+//! while the master is unreachable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,14 +10,14 @@ use muster_proto::{AttemptNo, Peer, TaskId};
 use super::snapshot::ITEM_BYTES;
 use crate::MasterEvent;
 
-/// The reserved tasks. A task is in one reserve at most.
+/// The reserved tasks. A task is in at most one reserve.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReserveTable(BTreeMap<TaskId, ReserveEntry>);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ReserveEntry {
     pub holder: Arc<Peer>,
-    /// The number under which the site would run the task.
+    /// The attempt number that the site uses if it runs the task.
     pub attempt_no: AttemptNo,
 }
 

@@ -22,7 +22,7 @@ use crate::durable::lineage::MadeOutputs;
 use crate::users::submit_table::SavedSubmit;
 use crate::{DurableState, MasterEvent, OpenTask, Recomputed, Session, SiteOutput, StartHistory};
 
-/// A part of a durable state. The parts of one state are applied to an empty one, in order.
+/// One record of a snapshot. Applying all parts in order to an empty state restores the state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StatePart {
     /// The first part: the master's identity and its task counts.
@@ -39,35 +39,38 @@ pub enum StatePart {
     Retried(Vec<(TaskId, TaskId)>),
     /// The last submits of recent sessions.
     Sessions(Vec<(u64, Session)>),
-    /// Outputs that stay at their site.
+    /// Site outputs: files that stay at the site that produced them.
     SiteOutputs(Vec<(Digest, SiteOutput)>),
     /// Redundant copies of site outputs, which their holders must delete.
     SurplusCopies(Vec<(Peer, Digest)>),
-    /// Tasks of one template that made site outputs.
+    /// The tasks that produced site outputs, grouped by template.
     Makers(Arc<Template>, Vec<(TaskId, MadeOutputs)>),
     /// Recomputing tasks, each with the outputs that it recomputes.
     Recomputing(Vec<(TaskId, Vec<Digest>)>),
-    /// Tasks that did not succeed. This part is only read: [`StatePart::Ends`] has replaced it.
+    /// Tasks that did not succeed. Only older releases write this; [`StatePart::Ends`] has replaced
+    /// it.
     Unsuccessful(Vec<TaskId>),
-    /// The task numbers and the earlier starts. Without it, the numbers are consecutive.
+    /// The issued task numbers and the history of starts. If this part is absent, task numbers are
+    /// consecutive.
     Identity(Numbering, StartHistory),
-    /// Tasks that waited for others when the master started on a copy.
+    /// Tasks whose inputs were not final when the master started from a copy of its state.
     DependentInCopy(Vec<TaskRange>),
     /// Ended tasks that are not known to have succeeded.
     Ends(Vec<(TaskRange, KnownState)>),
-    /// A submit, or more tasks of a submit.
+    /// A group of tasks that were submitted together, or a continuation of such a group.
     Submit(SavedSubmit),
     /// The outputs of delivered tasks.
     CachedOutputs(Vec<(TaskId, Vec<ReturnedFile>)>),
-    /// The first readers of site outputs.
+    /// The first task that read each site output.
     Readers(Vec<(Digest, TaskId)>),
     /// Outputs that were recomputed with different contents.
     Recomputed(TaskId, Recomputed),
-    /// Tasks with keys.
+    /// The idempotency keys of tasks.
     Keys(Vec<(TaskId, KeyEntry)>),
-    /// The digests of the submit directories of tasks with keys.
+    /// For each task with a key, a hash of the directory from which it was submitted.
     KeyDirectories(Vec<(TaskId, u64)>),
-    /// A successful in-place task whose files may be corrupt.
+    /// A successful task whose files may be corrupt, because two of its attempts ran in the same
+    /// directory at once.
     Overlapped(TaskId),
     /// The number of failures that count against a limit.
     Failures(muster_proto::task::FailureLimit, u64),
@@ -323,10 +326,10 @@ impl DurableState {
     }
 
     fn restore_makers(&mut self, template: &Arc<Template>, makers: &[(TaskId, MadeOutputs)]) {
-        for (task, made) in makers {
-            self.lineage.restore_maker(*task, template, made);
+        for (task, maker) in makers {
+            self.lineage.restore_maker(*task, template, maker);
             let is_kept = |digest: &&Digest| self.site_outputs.contains_key(digest);
-            for digest in made.outputs.iter().filter(|digest| !is_kept(digest)) {
+            for digest in maker.outputs.iter().filter(|digest| !is_kept(digest)) {
                 self.lineage.restore_gone(*digest);
             }
         }

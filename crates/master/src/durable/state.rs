@@ -2,6 +2,10 @@
 //!
 //! [`DurableState::apply`] is the only way to change it. It depends on nothing but the state and
 //! the event, so the state after a crash equals the state before it.
+//!
+//! A task is *open* until it has an outcome. A *template* holds the settings that many tasks share,
+//! and its *users* are the tasks and client sessions that refer to it. A *site output* is a file
+//! that stays at the site that produced it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,14 +42,14 @@ use crate::views::task_states::state_of;
 /// The durable state of a master.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct DurableState {
-    /// The master's id, drawn when the journal was new.
+    /// The master's id, chosen at random when the journal was created.
     pub master: MasterId,
     /// The epoch of the last start.
     pub epoch: Epoch,
     /// The task numbers that were issued.
     pub numbering: Numbering,
     pub(crate) starts: StartHistory,
-    /// Tasks whose inputs were not final when the master started on a copy.
+    /// Tasks whose inputs were not final when the master started from a copy of its state.
     pub(crate) dependent_in_copy: TaskSet,
     pub(crate) unsuccessful: UnsuccessfulTasks,
     /// Tasks without an outcome.
@@ -54,7 +58,7 @@ pub struct DurableState {
     pub undelivered: UndeliveredOutcomes,
     /// The templates of open tasks and of connected sessions.
     pub templates: BTreeMap<TemplateId, SharedTemplate>,
-    /// The last submit of each recent session, to answer a repeated one.
+    /// The last submit of each recent session, so that a resent submit is not applied twice.
     pub sessions: BTreeMap<u64, Session>,
     /// The disconnected sessions, which no longer keep their templates.
     pub(crate) ended_sessions: BTreeSet<u64>,
@@ -63,21 +67,22 @@ pub struct DurableState {
     pub(crate) reserves: super::reserves::ReserveTable,
     /// Outputs that stay at their site.
     pub site_outputs: BTreeMap<Digest, SiteOutput>,
-    /// Copies of site outputs that another site keeps as well: their holder is told to drop them when it connects.
+    /// Redundant copies of site outputs. Their holder is told to delete them when it connects.
     pub surplus_copies: BTreeSet<(Peer, Digest)>,
     /// The tasks that made the site outputs.
     pub lineage: Lineage,
     pub(crate) recomputed: RecomputedOutputs,
-    /// The successful in-place tasks whose files may be corrupt.
+    /// Successful tasks whose files may be corrupt, because two attempts ran in the same directory
+    /// at once.
     pub(crate) overlapped: BTreeSet<TaskId>,
-    /// The open tasks that a user holds.
+    /// The open tasks that a user has put on hold.
     pub held: TaskSet,
     pub(crate) failure_counts: super::failure_counts::FailureCounts,
-    /// The ledger of the master's own workers, and this project's part of its sites' ledgers.
+    /// The project's core time, on the master's own workers and at its sites.
     pub usage: muster_proto::usage::UsageTable,
     /// For each open task with recomputed inputs, the last attempt that used the lost inputs.
     pub(crate) outdated: BTreeMap<TaskId, AttemptNo>,
-    /// Pairs of an open task and a successor that was leased ahead of it.
+    /// Pairs of an open task and a successor that is already leased to its site.
     pub(crate) successors: BTreeSet<(TaskId, TaskId)>,
     /// The paths of the site outputs that sites have read from their data directories.
     pub(crate) data_paths: BTreeMap<Digest, RelPath>,
@@ -89,16 +94,16 @@ pub struct DurableState {
     pub(crate) fan_ins: FanIns,
     /// Failed tasks, which can run again.
     pub failed: FailedTasks,
-    /// Tasks of invited people.
+    /// The submitter of each task that did not come from the project's owner.
     pub submitters: Submitters,
     /// Which tasks were submitted together.
     pub(crate) submits: Submits,
     pub(crate) keys: KeyTable,
-    /// The files that hold the streams of undelivered outcomes, and of outcomes that keys hold.
+    /// For each outcome whose stdout and stderr were moved out of memory, the file that holds them.
     pub(crate) packed_streams: BTreeMap<TaskId, Digest>,
     /// The time windows in which hosts are drained.
     pub drains: Vec<DrainWindow>,
-    /// The sites that have been linked, and were not forgotten since.
+    /// The sites that have connected at some time, unless a user has removed them.
     pub known_sites: BTreeSet<String>,
     /// Tasks accepted since the journal began.
     pub submitted: u64,
@@ -106,7 +111,7 @@ pub struct DurableState {
     pub delivered: u64,
     /// The last template number that was used or skipped.
     pub template_count: u32,
-    /// The weight of the open tasks and the templates.
+    /// The estimated size of the open tasks and the templates, in bytes.
     pub(crate) open_weight: usize,
     /// The number of references to each file by open tasks, templates and undelivered outcomes.
     references: BTreeMap<Digest, u32>,
@@ -116,7 +121,7 @@ pub struct DurableState {
     unused_templates: Vec<TemplateId>,
 }
 
-/// A task without an outcome. A part of the journal's format.
+/// A task without an outcome. This is part of the journal format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenTask {
     /// The template that the task shares with other tasks.
@@ -133,7 +138,7 @@ pub struct SharedTemplate {
     users: u64,
 }
 
-/// An output that stays at its site. A part of the journal's format.
+/// An output that stays at its site. This is part of the journal format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteOutput {
     /// The foreman that keeps the file. For a file at the master, this is the master or the worker
@@ -143,7 +148,7 @@ pub struct SiteOutput {
     pub bytes: u64,
 }
 
-/// The last submit of a session, which is one submitting command. A part of the journal's format.
+/// The last submit of a client session. This is part of the journal format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
     /// The submit's sequence number within the session.
@@ -158,8 +163,7 @@ pub struct Session {
     pub last_used: u64,
 }
 
-/// The number of task ranges of invited people above which the ranges of dropped tasks are
-/// forgotten.
+/// When `submitters` has this many task ranges, the ranges that are no longer needed are pruned.
 const SUBMITTERS_MAX: usize = 1_024;
 
 impl DurableState {
@@ -170,7 +174,7 @@ impl DurableState {
         state
     }
 
-    /// Applies an event. The same events give the same state.
+    /// Applies an event. This is deterministic, so replaying the journal rebuilds the same state.
     pub fn apply(&mut self, event: &MasterEvent) {
         match event {
             MasterEvent::Opened(opened) => self.begin_epoch(*opened),
@@ -206,7 +210,7 @@ impl DurableState {
             MasterEvent::SiteForgotten(site) => drop(self.known_sites.remove(site)),
             MasterEvent::Drained(windows) => self.drains.clone_from(windows),
             MasterEvent::Continued(task, saved) => self.merge_inputs(*task, saved),
-            MasterEvent::Received(task, made) => self.receive_inputs(*task, made),
+            MasterEvent::Received(task, received) => self.receive_inputs(*task, received),
             MasterEvent::LeasedAhead(leased) => self.lease_ahead(leased),
             MasterEvent::Checkpointed(task, checkpoint) => self.set_checkpoint(*task, checkpoint),
             MasterEvent::AttemptFailed(task, attempt_no) => self.count_failure(*task, *attempt_no),
@@ -247,7 +251,7 @@ impl DurableState {
         self.delivered + self.undelivered.len() as u64
     }
 
-    /// Returns the names of the sites that hold a reserve.
+    /// Returns the names of the sites that hold tasks to start while the master is unreachable.
     pub fn sites_with_reserve(&self) -> BTreeSet<String> {
         self.reserves
             .iter()
@@ -255,7 +259,7 @@ impl DurableState {
             .collect()
     }
 
-    /// Returns the size of the open tasks.
+    /// Returns the number and the estimated memory use of the open tasks.
     pub fn open_size(&self) -> QueueSize {
         QueueSize::of(self.open.len() as u64, self.open_weight as u64)
     }
@@ -281,7 +285,7 @@ impl DurableState {
         Some((&self.templates.get(&open.template)?.template, open))
     }
 
-    /// Returns the run time that the checkpoint of an open task holds.
+    /// Returns the run time saved in an open task's checkpoint.
     pub(crate) fn saved_time(&self, task: TaskId) -> Span {
         let open = self.open.get(&task);
         open.map_or(Span::ZERO, |open| open.body.saved_time())
@@ -297,7 +301,8 @@ impl DurableState {
         shared.chain(open.into_iter().flat_map(|open| open.body.files()))
     }
 
-    /// Whether an open or failed task, a template, an undelivered outcome or a task that may run again refers to a file.
+    /// Returns whether a file is needed by an open or failed task, a template, an undelivered
+    /// outcome, or a task that may be rerun to recompute its outputs.
     pub fn is_referenced(&self, digest: Digest) -> bool {
         self.references.contains_key(&digest) || self.lineage.needs(digest)
     }
@@ -311,7 +316,7 @@ impl DurableState {
     pub fn take_unreferenced(&mut self) -> Vec<Digest> {
         let references = &self.references;
         let mut unreferenced = std::mem::take(&mut self.unreferenced);
-        // A later event may have referred to a file again.
+        // Skip files that a later event has referenced again.
         unreferenced.retain(|digest| !references.contains_key(digest));
         unreferenced
     }
@@ -394,19 +399,19 @@ impl DurableState {
             self.add_users(*template, tasks.len() as u64);
             return self.lineage.begin(*first, TaskId(*sequence), tasks);
         }
-        // The session is one more user. It is added before its previous submit releases the
-        // template.
+        // Count the session as one more user. Do this before releasing its previous submit, which
+        // may use the same template.
         self.add_users(*template, tasks.len() as u64 + 1);
-        // Each group of a submit has a record of its own.
-        let before = self
+        // One submit may span several records, so merge those with the same sequence number.
+        let same_submit = self
             .sessions
             .get(session)
             .filter(|previous| previous.sequence == *sequence);
         let count = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
         let last_submit = Session {
             sequence: *sequence,
-            first: before.map_or(*first, |previous| previous.first),
-            count: before.map_or(count, |previous| previous.count.saturating_add(count)),
+            first: same_submit.map_or(*first, |previous| previous.first),
+            count: same_submit.map_or(count, |previous| previous.count.saturating_add(count)),
             template: *template,
             last_used: self.submitted,
         };
@@ -423,13 +428,13 @@ impl DurableState {
             let failed = self.failed.iter().next().map(|(task, _)| task);
             // Later tasks may read cached outputs and site outputs, so their submitters are kept
             // too.
-            let (cached, kept) = (self.output_cache.first_task(), self.lineage.first_maker());
+            let (cached, first_producer) = (self.output_cache.first_task(), self.lineage.first_maker());
             let oldest = [
                 open,
                 self.undelivered.by_task().keys().next(),
                 failed,
                 cached,
-                kept,
+                first_producer,
             ];
             let oldest = oldest.into_iter().flatten().min();
             self.submitters.forget_before(oldest.unwrap_or(first));
@@ -444,11 +449,12 @@ impl DurableState {
                 bytes: file.bytes,
             };
             self.lineage.note_kept(file.digest);
-            let before = self.site_outputs.insert(file.digest, output);
-            // If an output has moved to the master, its site is connected and is told immediately.
-            let before = before.filter(|_| peer.role != muster_proto::peer::Role::Master);
-            let before = before.map(|output| (output.holder, file.digest));
-            self.surplus_copies.extend(before);
+            let previous = self.site_outputs.insert(file.digest, output);
+            // The previous holder's copy is now redundant. That need not be recorded for a move to
+            // the master, because the site is connected and is told immediately.
+            let previous = previous.filter(|_| peer.role != muster_proto::peer::Role::Master);
+            let previous = previous.map(|output| (output.holder, file.digest));
+            self.surplus_copies.extend(previous);
             self.surplus_copies.remove(&(peer.clone(), file.digest));
         }
     }
@@ -525,7 +531,7 @@ impl DurableState {
             self.follow_outcome(outcome);
         }
         let is_failed = !outcome.is_done() && !outcome.is_cancelled();
-        let kept = task_to_retry(&task, outcome);
+        let retryable = task_to_retry(&task, outcome);
         self.remove_references(task.body.files());
         let shared = &self.templates[&task.template];
         let output_dir = task
@@ -547,27 +553,28 @@ impl DurableState {
         }
         let is_batch_job = shared.template.batch_job.is_some();
         let mut body = without_attempts(task.body);
-        // A recomputation leaves the files in sites' storage as they are.
+        // Drop the destinations, so that a recomputation does not overwrite files in site storage.
         body.destinations.clear();
         let is_kept = |digest: &Digest| self.site_outputs.contains_key(digest);
         if let Some(changed) = self.lineage.end(outcome, &shared.template, body, is_kept) {
             self.replace_outputs(producer, changed);
-            // The master submitted this task itself: there is no user to deliver the outcome to.
+            // Count a recomputation as delivered, because no user is waiting for it.
             self.delivered += 1;
         } else {
             self.keep_outcome(Outcome {
                 output_dir,
                 ..outcome.clone()
             });
-            if let Some(kept) = kept {
-                self.keep_failed(outcome.task, kept);
+            if let Some(retryable) = retryable {
+                self.keep_failed(outcome.task, retryable);
             }
-            // No user waits for a batch job's outcome, and a crash could lose a delivery record.
+            // Deliver a batch job's outcome here, because no user waits for it and a crash could
+            // lose a separate delivery record.
             if is_batch_job {
                 self.deliver(outcome.task);
             }
         }
-        // Last, because a failed task that is kept needs the template.
+        // Release the template last, because `keep_failed` above may still need it.
         self.remove_user(task.template);
     }
 
@@ -640,7 +647,7 @@ impl DurableState {
         }
     }
 
-    /// Releases the template and the inputs of a task that was kept.
+    /// Releases a failed task's template and inputs when it is no longer kept for a retry.
     pub(crate) fn release(&mut self, task: &OpenTask) {
         self.remove_references(task.body.files());
         self.remove_user(task.template);

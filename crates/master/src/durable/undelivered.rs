@@ -27,7 +27,7 @@ pub(crate) enum WaitingOutcome {
     Encoded(EncodedOutcome),
 }
 
-/// An outcome as bytes, except for the parts that tasks share or that successors look up.
+/// A serialized outcome. The parts that are shared between tasks or looked up often stay decoded.
 #[derive(Debug)]
 pub(crate) struct EncodedOutcome {
     bytes: Box<[u8]>,
@@ -37,22 +37,19 @@ pub(crate) struct EncodedOutcome {
 }
 
 impl UndeliveredOutcomes {
-    /// Returns the number of outcomes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is no outcome.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether a task has an outcome here.
     pub fn contains_key(&self, task: &TaskId) -> bool {
         self.0.contains_key(task)
     }
 
-    /// Returns the outcome of a task.
+    /// Returns a task's outcome, decoding it if necessary.
     pub fn get(&self, task: &TaskId) -> Option<Cow<'_, Outcome>> {
         self.0.get(task).map(WaitingOutcome::outcome)
     }
@@ -80,7 +77,7 @@ impl UndeliveredOutcomes {
             .insert(outcome.task, WaitingOutcome::Decoded(outcome));
     }
 
-    /// Adds an outcome that is expected to wait.
+    /// Adds an outcome in the compact form, for when it is not expected to be delivered soon.
     pub(crate) fn insert_encoded(&mut self, outcome: Outcome) {
         self.0.insert(outcome.task, WaitingOutcome::encode(outcome));
     }
@@ -94,12 +91,12 @@ impl UndeliveredOutcomes {
 }
 
 impl WaitingOutcome {
-    /// Encodes the outcome of a run. A result with an older worker's custom `list_layout` cannot be
-    /// separated from its outputs, so it stays decoded.
+    /// Encodes an outcome if it has a run result. A result from an older worker with a non-default
+    /// `list_layout` stays decoded, because its outputs cannot be split off.
     fn encode(mut outcome: Outcome) -> WaitingOutcome {
         let outputs = match &mut outcome.kind {
-            OutcomeKind::Ran { ran, .. } if ran.list_layout == Default::default() => {
-                take(&mut Arc::make_mut(ran).outputs)
+            OutcomeKind::Ran { ran: run_result, .. } if run_result.list_layout == Default::default() => {
+                take(&mut Arc::make_mut(run_result).outputs)
             }
             OutcomeKind::Ran { .. } | OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {
                 return WaitingOutcome::Decoded(outcome);
@@ -109,7 +106,8 @@ impl WaitingOutcome {
         let mut bytes = Vec::new();
         tagged::append(&outcome, &mut bytes);
         WaitingOutcome::Encoded(EncodedOutcome {
-            // A copy has the exact size, and leaves no gap in the heap.
+            // Copy instead of shrinking the vector, to get an exact allocation without fragmenting
+            // the heap.
             bytes: bytes.as_slice().into(),
             state: state_of(&outcome),
             outputs: outputs.into(),
@@ -154,8 +152,8 @@ impl EncodedOutcome {
         let mut outcome: Outcome =
             tagged::read(&self.bytes).expect("the journal's encoding of an outcome decodes");
         outcome.output_dir.clone_from(&self.output_dir);
-        if let OutcomeKind::Ran { ran, .. } = &mut outcome.kind {
-            Arc::make_mut(ran).outputs = self.outputs.to_vec();
+        if let OutcomeKind::Ran { ran: run_result, .. } = &mut outcome.kind {
+            Arc::make_mut(run_result).outputs = self.outputs.to_vec();
         }
         outcome
     }
@@ -164,7 +162,7 @@ impl EncodedOutcome {
 /// Returns a task's outputs, or `None` if it ended without an accepted run.
 pub(crate) fn outputs_of(outcome: &Outcome) -> Option<&[ReturnedFile]> {
     match &outcome.kind {
-        OutcomeKind::Ran { ran, .. } => Some(&ran.outputs),
+        OutcomeKind::Ran { ran: run_result, .. } => Some(&run_result.outputs),
         OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
     }
 }
@@ -178,18 +176,18 @@ mod tests {
 
     use super::*;
 
-    /// Returns an outcome with a different part for each bit of its task's number.
+    /// Returns a sample outcome. Each bit of `number` switches one optional part on.
     fn outcome(number: u64) -> Outcome {
-        let has = |bit: u32| number >> bit & 1 == 1;
+        let has_bit = |bit: u32| number >> bit & 1 == 1;
         let name = |text| RelPath::new(text).expect("a name");
-        let result = if has(0) {
+        let result = if has_bit(0) {
             Ok(())
         } else {
             Err(Failure::Exit(3))
         };
-        let mut ran = RunResult::without_run("worker".to_owned(), result);
-        ran.stderr.tail = b"its last line".to_vec();
-        ran.outputs.extend(has(1).then(|| ReturnedFile {
+        let mut run_result = RunResult::without_run("worker".to_owned(), result);
+        run_result.stderr.tail = b"its last line".to_vec();
+        run_result.outputs.extend(has_bit(1).then(|| ReturnedFile {
             name: name("out"),
             file: FileRef {
                 digest: Digest([7; 32]),
@@ -202,18 +200,18 @@ mod tests {
             is_unchanged: false,
             direct_number: None,
         }));
-        ran.dropped_files.extend(has(2).then(|| DroppedFile {
+        run_result.dropped_files.extend(has_bit(2).then(|| DroppedFile {
             name: name("core"),
             bytes: 9,
             reason: DropReason::Unnamed,
         }));
-        let kind = match (has(3), has(4)) {
+        let kind = match (has_bit(3), has_bit(4)) {
             (false, _) => OutcomeKind::Ran {
                 attempt_no: AttemptNo {
                     epoch: Epoch(1),
                     n: 2,
                 },
-                ran: Arc::new(ran),
+                ran: Arc::new(run_result),
             },
             (true, false) => OutcomeKind::GivenUp(Failure::LostTooOften),
             (true, true) => OutcomeKind::Cancelled,
@@ -223,7 +221,7 @@ mod tests {
             kind,
             attempts: 2,
             site: "lab".into(),
-            output_dir: has(4).then(|| {
+            output_dir: has_bit(4).then(|| {
                 Arc::new(OutputDir {
                     base: "/long".repeat(40),
                     path: "out".to_owned(),
@@ -237,19 +235,19 @@ mod tests {
     #[test]
     fn an_encoded_outcome_gives_the_same_answers_and_is_small() {
         let mut outcomes = UndeliveredOutcomes::default();
-        for given in (0..32).map(outcome) {
-            outcomes.insert_encoded(given.clone());
-            let waiting = outcomes.by_task().get(&given.task).expect("it waits");
-            assert_eq!(*waiting.outcome(), given);
-            assert_eq!(waiting.state(), state_of(&given));
-            assert_eq!(waiting.outputs(), outputs_of(&given));
+        for original in (0..32).map(outcome) {
+            outcomes.insert_encoded(original.clone());
+            let waiting = outcomes.by_task().get(&original.task).expect("it waits");
+            assert_eq!(*waiting.outcome(), original);
+            assert_eq!(waiting.state(), state_of(&original));
+            assert_eq!(waiting.outputs(), outputs_of(&original));
             match waiting {
                 WaitingOutcome::Encoded(encoded) => {
                     assert!(encoded.bytes.len() < 128, "{encoded:?}")
                 }
                 WaitingOutcome::Decoded(decoded) => assert_eq!(outputs_of(decoded), None),
             }
-            assert_eq!(outcomes.remove(&given.task), Some(given));
+            assert_eq!(outcomes.remove(&original.task), Some(original));
         }
     }
 }

@@ -6,7 +6,7 @@ use muster_proto::limits::UNSUCCESSFUL_RANGES_MAX;
 use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::KnownState;
 
-/// The ended tasks that are not known to have succeeded. A part of the durable state.
+/// The finished tasks that are not known to have succeeded. This is part of the durable state.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct UnsuccessfulTasks {
     failed: TaskSet,
@@ -16,7 +16,8 @@ pub(crate) struct UnsuccessfulTasks {
 }
 
 impl UnsuccessfulTasks {
-    /// Notes how tasks have ended. Beyond a limit, the oldest tasks are forgotten.
+    /// Records the final state of a range of tasks. Beyond `UNSUCCESSFUL_RANGES_MAX` ranges, the
+    /// oldest range is forgotten.
     pub fn add(&mut self, range: TaskRange, state: KnownState) {
         match state {
             _ if range.1 <= self.forgotten => return,
@@ -56,7 +57,8 @@ impl UnsuccessfulTasks {
         self.cancelled.present_in(range)
     }
 
-    /// Returns the final state of `first`, and the last task of the run that shares this state.
+    /// Returns the final state of task `first`, and the last task in `first..=last` up to which the
+    /// state is the same.
     pub fn state_of_range(&self, first: TaskId, mut last: TaskId) -> (KnownState, TaskId) {
         if first <= self.forgotten {
             return (KnownState::Forgotten, last.min(self.forgotten));

@@ -1,4 +1,5 @@
-//! Applies the journal events that move open tasks to another template, or hold them.
+//! Applies the journal events that change the options of unfinished tasks, by moving them to
+//! another template, or that release them from a hold.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::DurableState;
 
-/// Open tasks that move to a template with different options. Part of the journal's format.
+/// Tasks that move to a template with different options. This is part of the journal format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovedTasks {
     /// The new template.
@@ -27,10 +28,10 @@ impl DurableState {
             self.add_template(moved.template, contents);
         }
         for task in moved.ranges.iter().copied().flat_map(tasks_of) {
-            if let Some(open) = self.open.get_mut(&task) {
-                let before = std::mem::replace(&mut open.template, moved.template);
+            if let Some(open_task) = self.open.get_mut(&task) {
+                let old_template = std::mem::replace(&mut open_task.template, moved.template);
                 self.add_users(moved.template, 1);
-                self.remove_user(before);
+                self.remove_user(old_template);
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Deletes files that nothing refers to any more, here and at sites.
+//! Deletes unreferenced files from the master's store, and releases unreferenced site outputs
+//! (files that are kept at the site that produced them).
 
 use muster_proto::limits::SITE_OUTPUT_GRACE;
 use muster_proto::machine::{Gate, Output};
@@ -12,8 +13,8 @@ use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
 impl Files {
-    /// Deletes files that neither the durable state nor an arriving result has referred to for a
-    /// grace period. Returns whether it has freed site outputs, which gives the next turn work.
+    /// Deletes files that have been unreferenced for their grace period. Returns whether any site
+    /// outputs were freed, which needs another tick.
     pub fn delete_unreferenced(
         &mut self,
         now: Time,
@@ -26,7 +27,7 @@ impl Files {
         self.collector
             .add_candidates(sites.arrivals.take_released());
         self.start_grace_periods(now, journal);
-        // A file may have got a new reference during its grace period, so each is checked again.
+        // Check each file again, because it may have gained a reference during its grace period.
         let mut has_freed = false;
         while let Some(digest) = self.collector.pop_due_at_site(now) {
             if !journal.state().is_referenced(digest) {
@@ -41,7 +42,8 @@ impl Files {
         has_freed
     }
 
-    /// Immediately deletes the files of deferred results, unless something else needs them.
+    /// Immediately deletes the files of results whose download was postponed for lack of space,
+    /// unless something else needs them.
     pub fn delete_deferred(
         &self,
         journal: &MasterJournal,
@@ -83,7 +85,7 @@ impl Files {
         }
         for digest in journal.take_unneeded() {
             collector.schedule_here(now, digest);
-            // If the file has no timer, its grace period at the site is already over.
+            // A site output without a timer has already had its grace period, so it is due now.
             if journal.state().site_outputs.contains_key(&digest)
                 && !collector.is_scheduled_at_site(digest)
             {
@@ -119,15 +121,15 @@ impl Files {
     }
 }
 
-/// Whether the durable state needs a file of this store.
+/// Returns whether the durable state needs a file in the master's store.
 fn needs_file(state: &DurableState, digest: Digest) -> bool {
     state.is_referenced(digest)
         || is_kept_here(state, digest)
         || state.lineage.is_only_passed_on(digest)
 }
 
-/// Returns the request to delete a file. It waits for the journal: a crash that lost the last
-/// records would bring the references back.
+/// Returns the effect that deletes a file once the journal is synced. Deleting earlier is unsafe,
+/// because a crash that lost the last records would bring the references back.
 fn forget(journal: &MasterJournal, digest: Digest) -> Effect {
     let gate = Gate::Durable(journal.last());
     Output::Forget { digest, gate }

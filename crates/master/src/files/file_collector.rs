@@ -1,4 +1,6 @@
-//! Tracks the files that may be deleted, and the uses of files that the journal does not know.
+//! Garbage collection of the master's files. An unreferenced file is deleted after a grace period.
+//! A file that a client has *announced* for an upcoming submit is protected, although no journal
+//! record refers to it yet.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +11,7 @@ use muster_proto::{Digest, Span, Time};
 use crate::attempts::arrivals::Arrivals;
 use crate::files::file_timers::FileTimers;
 
-/// The live state of the garbage collection of files.
+/// The garbage collector's in-memory state.
 #[derive(Debug, Default)]
 pub(crate) struct FileCollector {
     /// Files that were announced for a future submit, with the time until which they are kept.
@@ -20,11 +22,11 @@ pub(crate) struct FileCollector {
     orphaned: BTreeSet<Digest>,
     /// How much the grace period is shortened because the disk is low on space.
     grace_cut: Span,
-    /// Files whose references are counted again at the end of the turn.
+    /// Files that may have become unreferenced, to be checked on the next tick.
     candidates: Vec<Digest>,
-    /// Unreferenced files, by the time at which they are deleted here.
+    /// When each unreferenced file is deleted from the master's store.
     due_here: FileTimers,
-    /// Unreferenced site outputs, by the time at which their site may delete them.
+    /// When each unreferenced output that is kept at a site may be deleted there.
     due_at_sites: FileTimers,
 }
 
@@ -46,19 +48,19 @@ impl FileCollector {
 
     /// Releases the files that a connection announced. If the connection broke, the files stay
     /// until the disk is full, because the user may reconnect and upload the rest.
-    pub fn end_sender(&mut self, sender: u64, may_return: bool) {
-        let own = Vec::from_iter(
+    pub fn end_sender(&mut self, sender: u64, may_reconnect: bool) {
+        let announcements = Vec::from_iter(
             self.senders
                 .iter()
                 .filter(|(_, other)| *other == sender)
                 .copied(),
         );
-        for (digest, sender) in own {
+        for (digest, sender) in announcements {
             self.senders.remove(&(digest, sender));
             if self.first_sender(digest).is_some() {
                 continue;
             }
-            if may_return {
+            if may_reconnect {
                 self.orphaned.insert(digest);
             } else {
                 self.end_announcement(digest);
@@ -79,7 +81,7 @@ impl FileCollector {
         self.grace_cut = Span(UNNEEDED_GRACE.0 - grace.0);
     }
 
-    /// Whether a file is kept for a future submit.
+    /// Returns whether a file is protected for an upcoming submit.
     pub fn is_announced(&self, digest: Digest) -> bool {
         self.announced.contains(digest)
     }
@@ -100,7 +102,8 @@ impl FileCollector {
             .copied()
     }
 
-    /// Notes that a submit has named a file. The next submit may have announced it already.
+    /// Shortens a file's protection now that a submit refers to it. Protection does not end at
+    /// once, because the next submit may have announced the same file.
     pub fn mark_submitted(&mut self, now: Time, digest: Digest) {
         if self.announced.contains(digest) {
             self.announced.set(now + NEXT_SUBMIT_GRACE, digest);
@@ -133,12 +136,13 @@ impl FileCollector {
         self.due_at_sites.set(due, digest);
     }
 
-    /// Returns whether the grace period of a site output runs.
+    /// Returns whether a site's file has a deletion timer.
     pub fn is_scheduled_at_site(&self, digest: Digest) -> bool {
         self.due_at_sites.contains(digest)
     }
 
-    /// Takes the next file whose grace period is over, and that is neither arriving nor announced.
+    /// Takes the next local file whose grace period is over, skipping files that are announced or
+    /// belong to a result that is being downloaded.
     pub fn pop_due_here(&mut self, now: Time, arrivals: &Arrivals) -> Option<Digest> {
         std::iter::from_fn(|| self.due_here.pop_due(now + self.grace_cut)).find(|digest| {
             arrivals.reference_count(*digest) == 0 && !self.announced.contains(*digest)
@@ -150,14 +154,14 @@ impl FileCollector {
         self.due_at_sites.pop_due(now)
     }
 
-    /// Returns the time at which the first timer ends.
+    /// Returns when the earliest timer expires.
     pub fn deadline(&self) -> Option<Deadline> {
-        let here = self.due_here.deadline().map(|deadline| Deadline {
+        let local = self.due_here.deadline().map(|deadline| Deadline {
             at: Time(deadline.at.0 - self.grace_cut.0),
             ..deadline
         });
         [
-            here,
+            local,
             self.announced.deadline(),
             self.due_at_sites.deadline(),
         ]

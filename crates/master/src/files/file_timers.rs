@@ -1,4 +1,4 @@
-//! Timers of files: each file has at most one.
+//! A set of timers keyed by file digest, with at most one timer per file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,22 +13,20 @@ pub(crate) struct FileTimers {
 }
 
 impl FileTimers {
-    /// Sets the timer of a file, or moves it.
+    /// Sets a file's timer, replacing any existing one.
     pub fn set(&mut self, due: Time, digest: Digest) {
-        if let Some(before) = self.due.insert(digest, due) {
-            self.queue.remove(&(before, digest));
+        if let Some(old_due) = self.due.insert(digest, due) {
+            self.queue.remove(&(old_due, digest));
         }
         self.queue.insert((due, digest));
     }
 
-    /// Removes the timer of a file.
     pub fn remove(&mut self, digest: Digest) {
         if let Some(due) = self.due.remove(&digest) {
             self.queue.remove(&(due, digest));
         }
     }
 
-    /// Whether a file has a timer.
     pub fn contains(&self, digest: Digest) -> bool {
         self.due.contains_key(&digest)
     }

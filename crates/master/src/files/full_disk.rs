@@ -1,8 +1,10 @@
-//! Frees space on the master's own disk (X11).
+//! Frees space on the master's disk, so that Muster's own files never fill it permanently
+//! (guarantee X11).
 //!
 //! Most of the master's files are the only copies, and must be kept. When space is low,
-//! unreferenced files lose their grace period. When a write fails, the master also deletes cached
-//! outputs and uploads from broken connections, and downloads results one at a time.
+//! unreferenced files are deleted after a much shorter grace period. When a write fails, the master
+//! also deletes cached outputs and uploads from broken connections, and downloads results one at a
+//! time.
 
 use muster_proto::limits::UNNEEDED_GRACE;
 use muster_proto::space::DiskSpace;
@@ -12,11 +14,11 @@ use crate::DurableState;
 use crate::attempts::arrivals::Arrivals;
 use crate::files::file_collector::FileCollector;
 
-/// What the master knows of its disk.
+/// The latest known state of the master's disk.
 #[derive(Debug)]
 pub(crate) struct OwnDisk {
     space: DiskSpace,
-    /// The part of the disk that delivered outputs may take.
+    /// The maximum size of the cache of delivered outputs.
     cache_bytes_max: u64,
     /// Until this time, the disk is treated as full because a write has failed.
     full_until: Time,
@@ -33,7 +35,8 @@ impl Default for OwnDisk {
 }
 
 impl OwnDisk {
-    /// Stores a new measurement. The cache may take a quarter of the space that is free without it.
+    /// Stores a new measurement, and limits the cache to a quarter of the space that would be free
+    /// without it.
     pub fn set_space(&mut self, now: Time, state: &DurableState, space: DiskSpace) {
         self.space = space;
         self.cache_bytes_max = (space.free_bytes + state.output_cache.bytes) / 4;
@@ -50,7 +53,7 @@ impl OwnDisk {
         self.cache_bytes_max
     }
 
-    /// Whether a file waits for space, or was refused a moment ago.
+    /// Returns whether a download is waiting for space or a write has failed recently.
     pub fn is_full(&self, now: Time, arrivals: &Arrivals) -> bool {
         now < self.full_until || arrivals.fetches.lacks_space()
     }
@@ -61,9 +64,9 @@ impl OwnDisk {
         if is_full {
             collector.release_orphaned();
         }
-        let is_tight = space.free_bytes < (space.total_bytes / 4 * 3).min(TIGHT_BYTES);
-        let is_short = is_full || is_tight;
-        collector.set_grace(if is_short {
+        let is_low = space.free_bytes < (space.total_bytes / 4 * 3).min(TIGHT_BYTES);
+        let use_short_grace = is_full || is_low;
+        collector.set_grace(if use_short_grace {
             SHORT_GRACE
         } else {
             UNNEEDED_GRACE
@@ -71,12 +74,13 @@ impl OwnDisk {
     }
 }
 
-/// The time for which files are deleted early after a failed write. It outlasts [`SHORT_GRACE`].
+/// How long the disk counts as full after a failed write. Must be longer than [`SHORT_GRACE`].
 const PRESSURE_TIME: Span = Span::secs(3);
 
 /// The grace period of unneeded files when space is low. It leaves time to open a file that a user
 /// has just requested.
 const SHORT_GRACE: Span = Span::millis(300);
 
-/// The free space below which a large disk is low on space: what a minute of results may fill.
+/// The free space below which a large disk counts as low on space. Results may fill this much in a
+/// minute.
 const TIGHT_BYTES: u64 = 8 << 30;

@@ -1,5 +1,6 @@
-//! Moves site outputs to the master when a site's disk is full, and frees outputs that this master
-//! does not know (X11).
+//! Keeps site outputs (files that stay at the site that produced them) from filling a site's disk
+//! permanently (guarantee X11). Moves them to the master when the disk is full, and frees those
+//! that the master has no record of.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,7 @@ pub(crate) struct FullSites {
 }
 
 impl FullSites {
-    /// Notes that outputs may be able to move now.
+    /// Requests another check for outputs to move.
     pub fn mark_stale(&mut self) {
         self.is_stale = true;
     }
@@ -31,13 +32,14 @@ impl FullSites {
         std::mem::take(&mut self.is_stale)
     }
 
-    /// Forgets the moves over a lost link.
+    /// Abandons the moves that used a lost link.
     pub fn disconnect(&mut self, link: LinkId) {
         self.moving.retain(|_, source| *source != link);
     }
 
-    /// Fetches up to a quarter of a full site's outputs, limited by `space`, unless a move from
-    /// that site is in progress. Returns whether any data files were freed at the site.
+    /// Fetches up to a quarter of a full site's outputs, as far as they fit in the master's
+    /// `space`, unless a move from that site is in progress. Returns whether it also freed any
+    /// files that the site had copied from its data directories.
     pub(super) fn relieve(
         &mut self,
         state: &DurableState,
@@ -52,8 +54,9 @@ impl FullSites {
         };
         let (data, outputs): (Vec<_>, Vec<_>) =
             outputs_at(state, site).partition(|file| state.data_paths.contains_key(&file.digest));
-        // The site can reread its own data when a task needs it. Inputs of open tasks are freed
-        // last, because a task fails if its input has changed in the meantime.
+        // Free these copies instead of moving them, because the site can reread the originals.
+        // Copies that tasks still need are freed last, because a task fails if the original has
+        // changed in the meantime.
         let data = data.iter().map(|file| file.digest);
         let unused = Vec::from_iter(
             data.filter(|digest| outputs.is_empty() || !state.is_referenced(*digest)),
@@ -95,19 +98,20 @@ impl FullSites {
             .get(&digest)
             .and_then(|output| sites.children.find(&output.holder));
         if let Some((file, (child, link))) = stored.zip(holder) {
-            let home = Peer {
+            let master_peer = Peer {
                 role: Role::Master,
                 site: "home".to_owned(),
                 name: "master".to_owned(),
             };
-            journal.record(MasterEvent::Kept(home, vec![file]), out);
+            journal.record(MasterEvent::Kept(master_peer, vec![file]), out);
             sites.sched.remove_file(child, file);
             sites.end_retention(journal.state(), link, [digest]);
         }
     }
 }
 
-/// Frees the files that a foreman lists as retained, and that this master does not keep there.
+/// Frees the files that a foreman says it retains, if the master does not list that foreman as
+/// their holder.
 pub(crate) fn free_unknown_outputs(
     state: &DurableState,
     sites: &mut Sites<'_>,

@@ -1,5 +1,6 @@
-//! Site outputs that were produced for other tasks. After those tasks end, sites keep the newest
-//! outputs for later readers, as far as the output cache's limit and free space allow.
+//! Tracks intermediate outputs: files that a task left at its site for other tasks to read. After
+//! their readers finish, the most recently used files are kept for later readers, within the output
+//! cache's limit and the site's free space.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +8,7 @@ use muster_proto::limits::{DISK_BLOCK_BYTES, OUTPUT_CACHE_FILES_MAX};
 use muster_proto::task::FileRef;
 use muster_proto::{Digest, Peer};
 
-/// The site outputs that tasks have taken with `--input-from`.
+/// The outputs that tasks have read with `--input-from`.
 #[derive(Debug, Default)]
 pub(crate) struct IntermediateOutputs {
     in_use: BTreeSet<Digest>,
@@ -28,8 +29,8 @@ impl IntermediateOutputs {
         self.in_use.insert(digest);
     }
 
-    /// Notes that nothing refers to a site output any more. Returns the intermediate outputs that
-    /// no longer fit in `bytes_max`.
+    /// Marks an output as unused. Returns the outputs to evict so that the unused ones fit in
+    /// `bytes_max`.
     pub fn release(&mut self, file: FileRef, bytes_max: u64) -> Vec<Digest> {
         if !self.in_use.remove(&file.digest) {
             return Vec::new();
@@ -37,7 +38,8 @@ impl IntermediateOutputs {
         if disk_bytes(file) > bytes_max {
             return vec![file.digest];
         }
-        // A file that is read again counts once, as the newest.
+        // If the file was released before, move it to the newest position without counting it
+        // twice.
         self.releases += 1;
         if let Some(earlier) = self.release_numbers.insert(file.digest, self.releases) {
             self.unused.remove(&earlier);
@@ -57,7 +59,6 @@ impl IntermediateOutputs {
         evicted
     }
 
-    /// Notes whether the disk of a foreman is full.
     pub fn set_disk_full(&mut self, foreman: &Peer, is_full: bool) {
         if is_full {
             self.needs_room |= self.full_sites.insert(foreman.clone());
@@ -66,7 +67,7 @@ impl IntermediateOutputs {
         }
     }
 
-    /// The foremen whose disks are full.
+    /// Returns the foremen whose disks are full.
     pub fn full_sites(&self) -> &BTreeSet<Peer> {
         &self.full_sites
     }
@@ -79,17 +80,17 @@ impl IntermediateOutputs {
         if !std::mem::take(&mut self.needs_room) {
             return Vec::new();
         }
-        let is_at_full = |file: &FileRef| {
+        let is_at_full_site = |file: &FileRef| {
             holder_of(file.digest).is_some_and(|holder| self.full_sites.contains(holder))
         };
-        let taken: Vec<FileRef> = self.unused.values().copied().filter(is_at_full).collect();
-        for file in &taken {
+        let evicted: Vec<FileRef> = self.unused.values().copied().filter(is_at_full_site).collect();
+        for file in &evicted {
             if let Some(number) = self.release_numbers.remove(&file.digest) {
                 self.unused.remove(&number);
             }
             self.unused_bytes -= disk_bytes(*file);
         }
-        taken.into_iter().map(|file| file.digest).collect()
+        evicted.into_iter().map(|file| file.digest).collect()
     }
 }
 

@@ -16,7 +16,7 @@ use crate::files::full_disk::OwnDisk;
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// The outputs of delivered tasks. A part of the durable state.
+/// The outputs of delivered tasks. This is part of the durable state.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct OutputCache {
     outputs: BTreeMap<TaskId, Vec<ReturnedFile>>,
@@ -44,12 +44,10 @@ impl OutputCache {
         self.outputs.keys().next().copied()
     }
 
-    /// Returns the outputs of a task.
     pub fn get(&self, task: TaskId) -> Option<&[ReturnedFile]> {
         self.outputs.get(&task).map(Vec::as_slice)
     }
 
-    /// Returns all tasks with their outputs.
     pub fn iter(&self) -> impl Iterator<Item = (TaskId, &[ReturnedFile])> {
         self.outputs
             .iter()
@@ -58,14 +56,14 @@ impl OutputCache {
 }
 
 impl CacheEviction {
-    /// Restarts the timers of the cached outputs in a journal. Outputs that are missing from the
-    /// store expire immediately, because a release without this cache deleted them.
+    /// Restarts the expiry timers at startup. Outputs that are missing from the store expire
+    /// immediately; an older release without this cache may have deleted them.
     pub fn of(now: Time, state: &DurableState, stored: &[FileRef]) -> CacheEviction {
         let stored: BTreeSet<Digest> = stored.iter().map(|file| file.digest).collect();
         let due = state.output_cache.iter().map(|(task, outputs)| {
-            let is_whole = stored_files(outputs).all(|file| stored.contains(&file.digest));
+            let is_complete = stored_files(outputs).all(|file| stored.contains(&file.digest));
             (
-                if is_whole {
+                if is_complete {
                     now + OUTPUT_CACHE_AGE_MAX
                 } else {
                     Time(0)
@@ -91,7 +89,8 @@ impl CacheEviction {
     /// Starts the expiry timer of a delivered task's outputs.
     pub fn add(&mut self, now: Time, state: &DurableState, task: TaskId) {
         match state.output_cache.get(task).map(disk_bytes) {
-            // Oversized outputs go first, or they would evict all others and then be evicted too.
+            // Evict oversized outputs first. Otherwise they would push out all others and then be
+            // evicted too.
             Some(bytes) if bytes > self.bytes_max => self.due.push_front((Time(0), task)),
             Some(_) => self.due.push_back((now + OUTPUT_CACHE_AGE_MAX, task)),
             None => {}
@@ -105,9 +104,9 @@ impl CacheEviction {
         }
         let awaited = state.awaited_by_failed();
         let pinned = std::mem::take(&mut self.pinned).into_iter();
-        let (needed, others): (BTreeSet<_>, _) = pinned.partition(|task| awaited.contains(task));
+        let (needed, unneeded): (BTreeSet<_>, _) = pinned.partition(|task| awaited.contains(task));
         self.pinned = needed;
-        for task in others {
+        for task in unneeded {
             let outputs = state.output_cache.get(task).unwrap_or_default();
             self.pinned_size.0 = self.pinned_size.0.saturating_sub(outputs.len());
             self.pinned_size.1 = self.pinned_size.1.saturating_sub(disk_bytes(outputs));
@@ -127,16 +126,16 @@ impl CacheEviction {
         arrivals: &Arrivals,
         out: &mut Vec<Effect>,
     ) {
-        let has_no_room = disk.is_full(now, arrivals);
+        let is_disk_full = disk.is_full(now, arrivals);
         let state = journal.state();
         let cache = &state.output_cache;
         let mut files = cache.files.saturating_sub(self.pinned_size.0);
         let mut bytes = cache.bytes.saturating_sub(self.pinned_size.1);
         let (mut dropped, mut awaited) = (Vec::new(), None);
         while let Some(&(at, task)) = self.due.front() {
-            let is_full = files > OUTPUT_CACHE_FILES_MAX
+            let is_over_limit = files > OUTPUT_CACHE_FILES_MAX
                 || bytes > self.bytes_max.min(disk.cache_bytes_max());
-            if now < at && !is_full && !has_no_room {
+            if now < at && !is_over_limit && !is_disk_full {
                 break;
             }
             self.due.pop_front();
@@ -168,7 +167,8 @@ impl CacheEviction {
 }
 
 impl DurableState {
-    /// Caches the outputs of a delivered task. Site outputs have their own retention time.
+    /// Caches the outputs of a delivered task. Outputs that stayed at a site get no reference,
+    /// because they have their own retention time.
     pub(crate) fn cache_outputs(&mut self, task: TaskId, outputs: &[ReturnedFile]) {
         let outputs = outputs.to_vec();
         if !outputs.is_empty() {

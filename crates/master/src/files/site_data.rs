@@ -1,5 +1,5 @@
-//! Forwards requests for files in site storage to the site's foreman. A file that the foreman finds
-//! is treated as a site output.
+//! Forwards requests for data files, which live in a site's own storage, to the site's foreman. A
+//! file that the foreman finds is then tracked like a task output that is kept at that site.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +17,13 @@ use crate::files::site_outputs::{foreman_peer, is_site_disconnected, link_to_hol
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// The first number of data requests to foremen. A foreman of an earlier release mistakes these
-/// requests for output reads, which have smaller numbers.
+/// The base for the numbers of data requests. It is far above the numbers of output reads, because
+/// a foreman from an older release answers both with the same frame.
 pub(crate) const FIRST_DATA_REQUEST: u64 = 1 << 62;
-/// The numbers of requests to write outputs begin here.
+/// The base for the numbers of write requests.
 pub(crate) const FIRST_WRITE_REQUEST: u64 = 1 << 63;
 
-/// The time after which a site that could not be asked for a lost file is asked again.
+/// The delay before retrying a request for a lost file, if the site was unavailable.
 pub(crate) const READ_AGAIN_AFTER: Span = Span::secs(5);
 
 /// Requests that a foreman has not answered.
@@ -34,7 +34,7 @@ pub(crate) struct DataRequests {
     checks: BTreeMap<u64, WriteCheck>,
 }
 
-/// A user's question whether a site would write to a place.
+/// A pending check, on behalf of a user, of whether a site allows writing to a path.
 #[derive(Debug)]
 struct WriteCheck {
     user: LinkId,
@@ -42,7 +42,7 @@ struct WriteCheck {
     foreman: LinkId,
 }
 
-/// A request to a foreman.
+/// A pending request to a foreman to look up a file.
 #[derive(Debug)]
 pub(crate) struct UserDataRequest {
     pub asker: Asker,
@@ -52,14 +52,14 @@ pub(crate) struct UserDataRequest {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asker {
-    /// A user's link, and the number of the request there.
+    /// A user, identified by their link and their request number.
     User(LinkId, u64),
-    /// The master, because the site's cache has lost these contents.
+    /// The master itself, because the site's cache has lost this file.
     Lost(Digest),
 }
 
 impl DataRequests {
-    /// Asks a foreman of the site.
+    /// Forwards a user's lookup to a foreman of the site, or answers with an error.
     pub fn find(
         &mut self,
         state: &DurableState,
@@ -70,15 +70,16 @@ impl DataRequests {
         out: &mut Vec<Effect>,
     ) {
         let FindData {
-            ask, site, path, ..
+            ask: request_id, site, path, ..
         } = find;
         let place = DataPlace { site, path };
         let found = match children.link_to_site(&place.site) {
-            // The reader would get the file of an earlier run.
+            // Refuse while a task is due to write this path, because the user would get stale
+            // contents.
             _ if state.destinations.covers(&place) => Err(DataUnavailable::BeingWritten),
             None => Err(DataUnavailable::NoSite),
             Some(foreman) => {
-                let asker = Asker::User(link, ask);
+                let asker = Asker::User(link, request_id);
                 return self.ask(
                     state,
                     UserDataRequest {
@@ -91,39 +92,40 @@ impl DataRequests {
                 );
             }
         };
-        out.push(send_now(link, FoundData { ask, found }));
+        out.push(send_now(link, FoundData { ask: request_id, found }));
     }
 
-    /// Passes a user's question about a place on to a foreman. A user cannot have a file written.
+    /// Asks a foreman whether a path is writable. Any write in the user's frame is dropped, because
+    /// users may only check.
     pub fn check_writable(
         &mut self,
         state: &DurableState,
         children: &ChildRegistry,
         user: LinkId,
         person: Option<&str>,
-        question: WriteData,
+        request: WriteData,
         out: &mut Vec<Effect>,
     ) {
         let WriteData {
-            ask, place, check, ..
-        } = question;
+            ask: request_id, place, check, ..
+        } = request;
         let Some(foreman) = children.link_to_site(&place.site) else {
             return out.push(send_now(
                 user,
                 DataWritten {
-                    ask,
+                    ask: request_id,
                     result: Err(WriteFailure::NoSite),
                 },
             ));
         };
         self.count += 1;
-        let own = FIRST_DATA_REQUEST + self.count;
-        self.checks.insert(own, WriteCheck { user, ask, foreman });
+        let forwarded_id = FIRST_DATA_REQUEST + self.count;
+        self.checks.insert(forwarded_id, WriteCheck { user, ask: request_id, foreman });
         let (master, person) = (state.master, person.map(str::to_owned));
         out.push(send_now(
             foreman,
             WriteData {
-                ask: own,
+                ask: forwarded_id,
                 master,
                 person,
                 place,
@@ -200,35 +202,36 @@ impl DataRequests {
     }
 
     /// Takes the request that the foreman at `link` has answered.
-    pub fn take_answered(&mut self, link: LinkId, ask: u64) -> Option<UserDataRequest> {
+    pub fn take_answered(&mut self, link: LinkId, request_id: u64) -> Option<UserDataRequest> {
         self.open
-            .get(&ask)
+            .get(&request_id)
             .filter(|request| request.foreman == link)?;
-        self.open.remove(&ask)
+        self.open.remove(&request_id)
     }
 
-    /// Ends the requests of a lost link. Returns the lost files for which a site is to be asked again.
+    /// Fails the requests that used a lost link. Returns the files that the master must request
+    /// again.
     pub fn disconnect(&mut self, link: LinkId, out: &mut Vec<Effect>) -> Vec<Digest> {
         self.checks.retain(|_, check| check.user != link);
-        for ask in Vec::from_iter(self.checks.keys().copied()) {
+        for request_id in Vec::from_iter(self.checks.keys().copied()) {
             self.answer_check(
                 link,
                 DataWritten {
-                    ask,
+                    ask: request_id,
                     result: Err(WriteFailure::NoSite),
                 },
                 out,
             );
         }
-        let (open, mut unanswered) = (&mut self.open, Vec::new());
-        open.retain(|_, request| !matches!(request.asker, Asker::User(user, _) if user == link));
-        open.retain(|_, request| {
+        let (pending, mut unanswered) = (&mut self.open, Vec::new());
+        pending.retain(|_, request| !matches!(request.asker, Asker::User(user, _) if user == link));
+        pending.retain(|_, request| {
             let is_lost = request.foreman == link;
             match request.asker {
                 _ if !is_lost => {}
-                Asker::User(user, ask) => {
+                Asker::User(user, request_id) => {
                     let found = Err(DataUnavailable::NoSite);
-                    out.push(send_now(user, FoundData { ask, found }));
+                    out.push(send_now(user, FoundData { ask: request_id, found }));
                 }
                 Asker::Lost(digest) => unanswered.push(digest),
             }
@@ -245,20 +248,21 @@ impl DataRequests {
         out: &mut Vec<Effect>,
     ) {
         self.count += 1;
-        let ask = FIRST_DATA_REQUEST + self.count;
+        let request_id = FIRST_DATA_REQUEST + self.count;
         let find = FindData {
-            ask,
+            ask: request_id,
             master: Some(state.master),
             site: request.place.site.clone(),
             path: request.place.path.clone(),
             person: person.map(str::to_owned),
         };
         out.push(send_now(request.foreman, find));
-        self.open.insert(ask, request);
+        self.open.insert(request_id, request);
     }
 }
 
-/// Records the path from which the foreman at `link` has read a file, if the file stays there.
+/// Records the path from which the foreman at `link` read a file, if that foreman is the file's
+/// holder.
 pub(crate) fn record_data_path(
     journal: &mut MasterJournal,
     children: &ChildRegistry,
@@ -271,11 +275,11 @@ pub(crate) fn record_data_path(
     if link_to_holder(state, children, digest) != Some(link) {
         return;
     }
-    let of_holder = state
+    let holder_site = state
         .site_outputs
         .get(&digest)
         .map(|output| &output.holder.site);
-    if state.data_sites.get(&digest).or(of_holder) != Some(&place.site) {
+    if state.data_sites.get(&digest).or(holder_site) != Some(&place.site) {
         journal.record(MasterEvent::DataSite(digest, place.site), out);
     }
     if journal.state().data_paths.get(&digest) != Some(&place.path) {
@@ -283,7 +287,8 @@ pub(crate) fn record_data_path(
     }
 }
 
-/// Inserts the paths of any site data inputs before each assignment to a foreman in `out[first..]`.
+/// Inserts `DataPaths` frames before each assignment to a foreman in `out[first..]`, so that the
+/// foreman can look for the inputs in its own storage.
 pub(crate) fn insert_data_paths(
     state: &DurableState,
     children: &ChildRegistry,
@@ -308,10 +313,10 @@ pub(crate) fn insert_data_paths(
                 .iter()
                 .flat_map(|(_, template)| template.files());
             let inputs = shared.chain(assign.tasks.iter().flat_map(|task| task.body.files()));
-            let known =
+            let paths =
                 inputs.filter_map(|input| state.data_paths.get_key_value(&input.file.digest));
-            let known = BTreeMap::from_iter(known.map(|(digest, path)| (*digest, path.clone())));
-            for files in cut(known, |(_, path)| path.as_str().len() + 48) {
+            let paths = BTreeMap::from_iter(paths.map(|(digest, path)| (*digest, path.clone())));
+            for files in cut(paths, |(_, path)| path.as_str().len() + 48) {
                 let frame = DataPaths {
                     master: state.master,
                     files,

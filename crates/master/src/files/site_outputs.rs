@@ -1,9 +1,9 @@
-//! Outputs that stay at their site: which foreman has them, who needs them elsewhere, and when they
-//! are deleted.
+//! Tracks site outputs, which are task outputs that stay at the site that produced them: which
+//! foreman holds each file, and when it may be deleted.
 //!
-//! A master does not fetch such outputs with the result. Tasks that need one are placed at its site
-//! if possible. If they run elsewhere, or a user wants the file, the request for it reaches the
-//! master, which fetches it from the site then.
+//! The master does not fetch a site output with the task's result. Tasks that need the file are
+//! placed at its site if possible. The master fetches it on demand if a task runs elsewhere or a
+//! user asks for it.
 
 use muster_proto::machine::Urgency;
 use muster_proto::task::FileRef;
@@ -16,17 +16,17 @@ use crate::files::{Files, Sites};
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// Whether a child retains outputs: foremen do, workers do not.
+/// Returns whether a child retains outputs. Foremen do, and workers do not.
 pub(crate) fn retains_outputs(peer: &Peer) -> bool {
     peer.role == Role::Foreman
 }
 
-/// The identity of `child`, if it is a foreman.
+/// Returns the identity of `child`, if it is a foreman.
 pub(crate) fn foreman_peer(children: &ChildRegistry, child: ChildId) -> Option<&Peer> {
     children.peer_of(child).filter(|peer| retains_outputs(peer))
 }
 
-/// Site outputs of accepted results, until they are recorded.
+/// The site outputs of accepted results that have not been journaled yet.
 #[derive(Debug, Default)]
 pub(crate) struct UnrecordedOutputs(Vec<(Peer, Vec<FileRef>)>);
 
@@ -39,7 +39,8 @@ impl UnrecordedOutputs {
         let Some(peer) = peer.filter(|_| !files.is_empty()).cloned() else {
             return;
         };
-        // The outputs of a worker were fetched, and stay here.
+        // Only a foreman is asked to retain files. A worker's outputs are already in the master's
+        // store.
         if retains_outputs(&peer) {
             for file in &files {
                 sites.retain(state, run.link, file.digest);
@@ -49,7 +50,8 @@ impl UnrecordedOutputs {
         self.0.push((peer, files));
     }
 
-    /// Notes a data file that the foreman at `link` has read. Returns `false` if no child is there.
+    /// Adds a file that the foreman at `link` has read from its site's storage. Returns `false` if
+    /// `link` is not a child.
     pub fn add_data(&mut self, sites: &mut Sites<'_>, link: LinkId, file: FileRef) -> bool {
         let child = sites.children.child_at(link);
         let Some((child, peer)) =
@@ -126,16 +128,16 @@ impl Sites<'_> {
         }
     }
 
-    /// Tells a foreman that has reconnected which of its copies are surplus by now.
+    /// Tells a reconnected foreman to release its copies that have become redundant.
     pub fn end_surplus(&mut self, state: &DurableState, child: ChildId, peer: &Peer) {
         if let Some(link) = self.children.link_of(child) {
             let copies = state.surplus_copies.iter();
-            let own = copies.filter(|(holder, _)| holder == peer);
-            self.end_retention(state, link, own.map(|(_, digest)| *digest));
+            let peer_copies = copies.filter(|(holder, _)| holder == peer);
+            self.end_retention(state, link, peer_copies.map(|(_, digest)| *digest));
         }
     }
 
-    /// Fetches an output from its site, if that is connected.
+    /// Fetches an output from its site, if the site is connected.
     pub fn fetch_output(&mut self, state: &DurableState, digest: Digest, out: &mut Vec<Effect>) {
         if let Some(output) = state.site_outputs.get(&digest)
             && let Some((_, link)) = self.children.find(&output.holder)
@@ -146,7 +148,7 @@ impl Sites<'_> {
     }
 
     pub(super) fn fetch(&mut self, link: LinkId, file: FileRef, out: &mut Vec<Effect>) {
-        // The task that needs the file is unknown, and so is its priority.
+        // Use the default urgency, because it is not known which task needs the file.
         let urgency = Urgency::default();
         self.arrivals.fetches.start(link, file, urgency, None, out);
     }
@@ -177,14 +179,14 @@ pub(crate) fn link_to_holder(
     Some(link)
 }
 
-/// Whether a site output is kept here, because a worker of this master made it or its site
-/// was full.
+/// Returns whether a site output is in the master's own store, because a directly connected worker
+/// produced it or its site was full.
 pub(crate) fn is_kept_here(state: &DurableState, digest: Digest) -> bool {
     let output = state.site_outputs.get(&digest);
     output.is_some_and(|output| !retains_outputs(&output.holder))
 }
 
-/// Whether an output stays at a site that is disconnected.
+/// Returns whether an output is held by a disconnected foreman.
 pub(crate) fn is_site_disconnected(
     state: &DurableState,
     children: &ChildRegistry,

@@ -1,4 +1,4 @@
-//! Passes each input and each frame to its handler.
+//! Implements `Machine` for the master: dispatches each input and each frame to its handler.
 
 use muster_proto::machine::{Deadline, Input, Machine, Output, Relation, StoreEvent};
 use muster_proto::wire::{CancelTasks, CancelWaiting, CloseCode, Frame, KeysReleased, StopTasks};
@@ -27,7 +27,8 @@ impl Machine for Master {
             self.finish_start(now, out);
         }
         self.discount_sleep(now);
-        // The end of a lease or of a link may begin an interval of `--delay`.
+        // Update the scheduler's clock first, because ending a lease or a link may start a
+        // `--delay` interval.
         self.attempts.leases.sched.advance_drains(now);
         match input {
             Input::Tick => return self.finish_turn(now, out),
@@ -53,7 +54,8 @@ impl Machine for Master {
             }
             Input::Fetched { link, digest, end } => self.finish_fetch(now, link, digest, end, out),
             Input::Missed { digest } => self.fetch_from_site(now, digest, out),
-            // An outcome is only recorded once its files are completely stored.
+            // The master ignores partly downloaded files, because an outcome needs them stored
+            // completely.
             Input::Arriving { .. } => {}
             Input::Announced { digest, sender } => {
                 self.files.collector.keep_for_submit(now, digest, sender)
@@ -73,7 +75,7 @@ impl Machine for Master {
         });
         [
             tick,
-            // A draining or stalled master places and recalls nothing, so this would stay due.
+            // Ignore this deadline while leasing is paused, because no tick would clear it.
             leases.placement_deadline().filter(|_| self.may_lease()),
             leases.stopping().deadline(leases.tasks()),
             leases.children.deadline(),
@@ -149,12 +151,12 @@ impl Master {
             Frame::Speculate(frame) => leases.permit_speculation(state, link, &frame),
             Frame::Backlog(frame) => {
                 if let Some(child) = leases.children.child_at(link) {
-                    let unfit = frame
+                    let unfit_classes = frame
                         .unfit_templates()
                         .filter_map(|template| self.attempts.queues.classes.get(template));
                     leases
                         .sched
-                        .set_backlog(child, &frame, &Vec::from_iter(unfit));
+                        .set_backlog(child, &frame, &Vec::from_iter(unfit_classes));
                 }
             }
             Frame::JobEnded(frame) => {
@@ -162,12 +164,12 @@ impl Master {
                     self.attempts.queues.cut_tasks.add(frame);
                 }
             }
-            Frame::TimeLeft(left) => self.set_time_left(now, link, left.span),
-            Frame::PoolCapacity(room) => {
+            Frame::TimeLeft(time_left) => self.set_time_left(now, link, time_left.span),
+            Frame::PoolCapacity(capacity) => {
                 let Leases {
                     sched, children, ..
                 } = leases;
-                answer_demand(&mut views.pools, sched, children, link, room.workers, out);
+                answer_demand(&mut views.pools, sched, children, link, capacity.workers, out);
             }
             Frame::Submit(submit) => self.submit(now, link, submit, out),
             Frame::Watch(watch) => users.watchers.watch(state, link, watch, out),
@@ -185,14 +187,14 @@ impl Master {
             }
             Frame::QueryStates(query) => {
                 let watchers = &self.users.watchers;
-                let mut own_names = vec![watchers.name(link)];
+                let mut caller_names = vec![watchers.name(link)];
                 if watchers.person(link).is_some_and(|person| person.is_deputy) {
-                    own_names.push(
+                    caller_names.push(
                         self.owner()
                             .filter(|owner| *owner != muster_proto::served_people::OWNER),
                     );
                 }
-                send_states(&self.journal, link, &own_names, query.range, out)
+                send_states(&self.journal, link, &caller_names, query.range, out)
             }
             Frame::QuerySubmit(query) => send_submit(journal, link, name, query, out),
             Frame::RaiseEpoch(raise) => {

@@ -1,4 +1,6 @@
-//! Handles opened and closed links, and the offers and inventories of children.
+//! Handles connections and disconnections, and children's offers and inventories. An *offer* lists
+//! a child's resources. An *inventory* lists the attempts that it holds, and is sent after each
+//! reconnect.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Inventory, Offer};
@@ -42,7 +44,7 @@ impl Master {
         tell_drains(&self.journal, children, link, out);
     }
 
-    /// Handles a lost link, of a child or a user.
+    /// Handles a lost link to a child or a user.
     pub(super) fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
         self.meter_disconnect(now, link);
         let Master { files, views, .. } = self;
@@ -55,13 +57,13 @@ impl Master {
         leases
             .reserves
             .disconnect(now, state, &mut leases.sched, link);
-        let cut_tasks = &mut self.attempts.queues.cut_tasks;
-        cut_tasks.note_departure(now, state, leases, link, Departure::LinkLost);
+        let job_ends = &mut self.attempts.queues.cut_tasks;
+        job_ends.note_departure(now, state, leases, link, Departure::LinkLost);
         let child = disconnect_child(now, state, leases, link);
         if let Some(peer) = child.and_then(|child| foreman_peer(&leases.children, child)) {
             awaited_outputs.absent_since(peer.clone(), now);
         }
-        // Tasks that waited for a file from this site wait for the site now.
+        // Start the recomputation timeout for each awaited file that this site holds.
         for digest in awaited_outputs.digests() {
             awaited_outputs.await_site(now, state, &leases.children, digest);
         }
@@ -84,11 +86,11 @@ impl Master {
             .leases
             .reserves
             .set_offer(link, offer.reserve.as_deref());
-        let (leases, cut_tasks) = (&self.attempts.leases, &mut self.attempts.queues.cut_tasks);
-        (cut_tasks.workers).note_offer(now, link, offer, &leases.children);
+        let (leases, job_ends) = (&self.attempts.leases, &mut self.attempts.queues.cut_tasks);
+        (job_ends.workers).note_offer(now, link, offer, &leases.children);
         if offer.shapes.is_empty() {
             let state = self.journal.state();
-            cut_tasks.note_departure(now, state, leases, link, Departure::Announced);
+            job_ends.note_departure(now, state, leases, link, Departure::Announced);
         }
         let Master { files, views, .. } = self;
         let Leases {
@@ -112,13 +114,13 @@ impl Master {
     }
 
     /// Notes how much time a worker has left before it exits.
-    pub(super) fn set_time_left(&mut self, now: Time, link: LinkId, left: Span) {
+    pub(super) fn set_time_left(&mut self, now: Time, link: LinkId, time_left: Span) {
         let Leases {
             sched, children, ..
         } = &mut self.attempts.leases;
-        children.set_time_left(now, link, left, sched);
+        children.set_time_left(now, link, time_left, sched);
         self.views
-            .note_activity(now, |table| table.set_end(link, now + left));
+            .note_activity(now, |table| table.set_end(link, now + time_left));
     }
 
     /// Reconciles the attempts that a child lists with the attempts that it should hold.
@@ -157,7 +159,8 @@ impl Master {
         reserves.reconcile(journal.state(), sched, link, inventory);
         let sites = &mut attempts.leases.sites();
         free_unknown_outputs(journal.state(), sites, link, &inventory.retained);
-        // Only the last frame shows what the child does not hold.
+        // An inventory may span several frames, so wait for the last before treating attempts as
+        // missing.
         if !inventory.last {
             return;
         }

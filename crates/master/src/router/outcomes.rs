@@ -22,12 +22,12 @@ impl Master {
         // One frame may report two attempts at a task. Only the first outcome is accepted.
         let mut accounted = BTreeSet::new();
         outcomes.retain(|outcome| accounted.insert(outcome.task));
-        // This must precede the outcomes, because their lineage includes only outputs that a site
-        // is known to keep.
+        // Record the outputs that stay at sites first. Applying an outcome only remembers how to
+        // recompute the outputs that a site is known to keep.
         self.record_site_outputs(out);
         let state = self.journal.state();
         mark_mixed_inputs(state, &mut outcomes);
-        // Read first: the record of an outcome ends its recomputation.
+        // Collect the recomputed files now, because recording the outcomes clears that list.
         let recomputed = outcomes
             .iter()
             .flat_map(|outcome| state.lineage.recomputed_by(outcome.task));
@@ -36,7 +36,8 @@ impl Master {
             for outcome in &outcomes {
                 self.end_task(now, outcome, out);
             }
-            // No user waits for a replaced task, or for a batch job.
+            // Mark batch jobs and tasks replaced by a resubmitted key as delivered, because no user
+            // waits for them.
             let (state, keys) = (self.journal.state(), &mut self.users.keys);
             let is_unwanted =
                 |task: &TaskId| keys.take_replaced(*task) || state.batch_job(*task).is_some();
@@ -91,7 +92,7 @@ impl Master {
         }
     }
 
-    /// Ends the current attempt of a task, and the task too after too many losses.
+    /// Ends a task's current attempt as lost, and fails the task if it has had too many losses.
     pub(super) fn lose_attempt(
         &mut self,
         now: Time,
@@ -99,13 +100,13 @@ impl Master {
         loss: Loss,
         out: &mut Vec<Effect>,
     ) {
-        let given_up = self
+        let outcome = self
             .attempts
             .lose_attempt(now, &self.journal, task, loss, out);
-        self.give_up(now, given_up, out);
+        self.give_up(now, outcome, out);
     }
 
-    /// Records the outcome of a task that a loss has ended, if there is one.
+    /// Records `outcome`, if there is one.
     pub(super) fn give_up(&mut self, now: Time, outcome: Option<Outcome>, out: &mut Vec<Effect>) {
         self.account(now, Vec::from_iter(outcome), out);
     }
@@ -116,7 +117,7 @@ impl Master {
         self.account(now, outcomes, out);
     }
 
-    /// Carries out a bounded part of the oldest cancellation.
+    /// Processes the next batch of tasks from the oldest cancellation request.
     pub(super) fn cancel_some(&mut self, now: Time, out: &mut Vec<Effect>) {
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
         self.users
@@ -128,8 +129,8 @@ impl Master {
         }
     }
 
-    /// Cancels tasks that were told to exit and whose attempts are lost or late, and answers
-    /// cancellations when all their tasks have outcomes.
+    /// Cancels the tasks that were told to exit but lost their attempt or timed out. Then answers
+    /// the cancellation requests whose tasks all have outcomes.
     pub(super) fn finish_stopping(&mut self, now: Time, out: &mut Vec<Effect>) {
         let stopped = self.attempts.leases.take_stopped(now, self.journal.state());
         self.cancel_tasks(now, &stopped, out);
@@ -137,7 +138,7 @@ impl Master {
         self.users.cancellations.answer_finished(stopping, lsn, out);
     }
 
-    /// Cancels open tasks at once.
+    /// Cancels tasks immediately, without waiting for them to exit.
     pub(super) fn cancel_tasks(&mut self, now: Time, tasks: &[TaskId], out: &mut Vec<Effect>) {
         let outcomes = cancel_tasks(now, self.journal.state(), &mut self.attempts.leases, tasks);
         self.account(now, outcomes, out);

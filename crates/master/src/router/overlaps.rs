@@ -1,4 +1,6 @@
-//! Handles the report that an in-place attempt continued after its claim had been taken over (W8).
+//! Handles overlapping attempts at an in-place task, which runs directly in the user's directory. A
+//! worker reports an overlap if its attempt kept running after another attempt took the directory
+//! over, so the task's files may be corrupt (guarantee W8).
 
 use muster_proto::outcome::{Failure, OutcomeKind};
 use muster_proto::wire::KnownState;
@@ -9,7 +11,8 @@ use crate::attempts::losses::outcome_without_site;
 use crate::{Effect, MasterEvent};
 
 impl Master {
-    /// Fails the task, or records that its accepted result may be corrupt. Reports may repeat.
+    /// Fails the task if it is unfinished, or records that its accepted result may be corrupt.
+    /// Repeated reports are harmless.
     pub(super) fn note_overlap(&mut self, now: Time, attempt: AttemptId, out: &mut Vec<Effect>) {
         let (state, leases, task) = (
             self.journal.state(),

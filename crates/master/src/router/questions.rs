@@ -1,4 +1,4 @@
-//! Routes queries from users and the driver to the views.
+//! Routes read-only queries from users and the driver to the `views` module.
 
 use muster_proto::machine::Output;
 use muster_proto::reason::CurrentState;
@@ -40,7 +40,7 @@ impl Master {
         self.phase_view().running_count()
     }
 
-    /// Says where a task is, or why it waits (M14).
+    /// Returns where a task is running, or the reason why it is waiting (guarantee M14).
     pub fn current_state(&self, now: Time, task: TaskId) -> CurrentState {
         self.explainer().current_state(now, task)
     }
@@ -60,14 +60,14 @@ impl Master {
                 list_tasks(self.phase_view(), link, first, last, out)
             }
             ExplainSubject::File(digest) => {
-                let own = self.explainer().explain_file(digest);
+                let local_explanation = self.explainer().explain_file(digest);
                 let (queries, children) = (&mut self.views.queries, &self.attempts.leases.children);
-                queries.ask_about_file(now, link, digest, own, children, out);
+                queries.ask_about_file(now, link, digest, local_explanation, children, out);
             }
         }
     }
 
-    /// Answers the question of a view, or passes it to the foremen or to the event log.
+    /// Answers an `Inspect` query, or forwards it to the foremen or to the event log.
     pub(super) fn inspect(
         &mut self,
         now: Time,
@@ -75,8 +75,8 @@ impl Master {
         inspect: Inspect,
         out: &mut Vec<Effect>,
     ) {
-        let ask = inspect.ask;
-        let mut answer = |answer| out.push(send_now(link, InspectReply { ask, answer }));
+        let request_id = inspect.ask;
+        let mut answer = |answer| out.push(send_now(link, InspectReply { ask: request_id, answer }));
         let question = match inspect.question {
             Question::Overview => {
                 let overview = overview(now, &self.status_view(), &self.explainer());
@@ -87,11 +87,11 @@ impl Master {
                     return answer(Answer::Unavailable);
                 };
                 let (master, leases) = (Some(self.state().master), &self.attempts.leases);
-                let own = table.workers(now, master, after.as_ref(), &leases.sched);
+                let local_workers = table.workers(now, master, after.as_ref(), &leases.sched);
                 let question = Question::Workers { master, after };
-                let inspect = Inspect { ask, question };
+                let inspect = Inspect { ask: request_id, question };
                 let queries = &mut self.views.queries;
-                return queries.ask_workers(now, link, inspect, own, &leases.children, out);
+                return queries.ask_workers(now, link, inspect, local_workers, &leases.children, out);
             }
             Question::Tasks(range, phase) => {
                 LogQuestion::Tasks(records_in(self.phase_view(), range, phase))
@@ -117,7 +117,7 @@ impl Master {
         };
         out.push(Output::Local(LogRequest::Answer {
             link,
-            ask,
+            ask: request_id,
             question,
         }));
     }
@@ -141,7 +141,7 @@ impl Master {
         }
     }
 
-    /// Tells the event log of changed slots and pools.
+    /// Writes changes in slots and pools to the event log.
     pub(super) fn log_capacity(&mut self, out: &mut Vec<Effect>) {
         let Leases {
             sched, children, ..

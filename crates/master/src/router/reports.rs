@@ -1,4 +1,5 @@
-//! Handles reports from children, and the downloads of result files.
+//! Handles children's reports of finished or lost attempts, and the downloads of result files. A
+//! reported result is called a *run* here.
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Loss, Outcome};
@@ -30,16 +31,17 @@ impl Master {
         // This must come first, while the leases still show which tasks the lost worker had.
         self.attempts
             .note_lost_workers(self.journal.state(), child, &frame.reports);
-        // The outcomes of a frame share one record.
+        // Collect the outcomes, so that the whole frame needs only one journal record.
         let mut outcomes = Vec::new();
         for report in frame.reports {
             let (state, task, end) = (self.state(), report.task, report.end);
             let attempt = state.attempt(task, report.attempt_no);
             if !state.successors.is_empty() && !state.awaited_by(task).is_empty() {
-                // The outcomes collected so far may include this task's predecessors.
+                // Record the outcomes so far, because they may include this task's predecessors.
                 self.account(now, std::mem::take(&mut outcomes), out);
             }
-            // A lease ahead that its site has started ends like an ordinary lease.
+            // The site has started a task that was leased before its predecessors finished. Convert
+            // that to an ordinary lease, so that the code below applies.
             if self.attempts.leases.tasks().is_leased_ahead(attempt, child)
                 && end != AttemptEnd::Lost(Loss::Returned)
             {
@@ -47,22 +49,23 @@ impl Master {
                     .promote_lease_ahead(now, &self.journal, task, out);
             }
             let loss = match end {
-                AttemptEnd::Ran(ran) if ran.has_overlapped() => {
+                AttemptEnd::Ran(run_result) if run_result.has_overlapped() => {
                     self.account(now, std::mem::take(&mut outcomes), out);
                     self.note_overlap(now, attempt, out);
                     self.attempts.leases.outbox.acknowledge(link, attempt);
                     continue;
                 }
-                AttemptEnd::Ran(mut ran) => {
-                    if !ran.stored_at.is_empty() {
-                        // Only this master knows what has been written.
-                        std::sync::Arc::make_mut(&mut ran).stored_at.clear();
+                AttemptEnd::Ran(mut run_result) => {
+                    if !run_result.stored_at.is_empty() {
+                        // Ignore the child's value, because only the master knows which outputs
+                        // were written to site storage.
+                        std::sync::Arc::make_mut(&mut run_result).stored_at.clear();
                     }
                     let run = ReportedRun {
                         link,
                         child,
                         attempt,
-                        ran,
+                        ran: run_result,
                     };
                     outcomes.extend(self.accept_run(now, run, out));
                     continue;
@@ -76,10 +79,10 @@ impl Master {
             if loss != Loss::Returned {
                 self.attempts.leases.reserves.confirm_loss(link);
             }
-            let given_up = self
+            let outcome = self
                 .attempts
                 .accept_loss(now, &self.journal, child, attempt, loss, out);
-            self.give_up(now, given_up, out);
+            self.give_up(now, outcome, out);
         }
         self.account(now, outcomes, out);
     }
@@ -101,7 +104,8 @@ impl Master {
         let leases = &mut attempts.leases;
         match verdict {
             Verdict::Accept if is_moved => {}
-            // An accepted run is acknowledged only when its files have been downloaded.
+            // Return without acknowledging. An accepted run is acknowledged once its files are
+            // downloaded.
             Verdict::Accept | Verdict::AcceptLate => {
                 let run = leases.take_run(now, state, run, verdict, out)?;
                 return self.accept_result(now, run, out);
@@ -175,7 +179,8 @@ impl Master {
                 files
                     .full_sites
                     .end_move(journal, sites, link, digest, Some(file), out);
-                // The result that needed the file may have been dropped during the download.
+                // Let the garbage collector check the file, because the result that needed it may
+                // have been dropped during the download.
                 files.collector.add_candidates([digest]);
                 let mut complete = Vec::new();
                 for task in waiting {

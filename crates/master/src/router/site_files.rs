@@ -1,5 +1,6 @@
-//! Handles site files that are produced, requested, found or lost, and the tasks that wait for
-//! them.
+//! Handles files that are kept at sites, and the tasks that wait for them. A *site output* is a
+//! task output that stayed at its site, and is recomputed if it is lost. A *data file* comes from
+//! the site's own storage, and is read again if it is lost.
 
 use muster_proto::wire::{DataUnavailable, DataWritten, FoundData, ReadOutputReply, WriteFailure};
 use muster_proto::{Digest, LinkId, TaskId, Time};
@@ -14,13 +15,13 @@ use crate::files::site_outputs::{
 use crate::{Effect, Master, MasterEvent};
 
 impl Master {
-    /// Records the site outputs that were noted, and queues the tasks that have waited for them.
+    /// Journals the pending site outputs, and requeues the tasks that were waiting for them.
     pub(super) fn record_site_outputs(&mut self, out: &mut Vec<Effect>) {
-        for (peer, made) in self.files.unrecorded.take() {
+        for (peer, outputs) in self.files.unrecorded.take() {
             let (journal, sites) = (&mut self.journal, &mut self.attempts.leases.sites());
             for digest in self
                 .files
-                .record_site_outputs(journal, sites, peer, made, out)
+                .record_site_outputs(journal, sites, peer, outputs, out)
             {
                 self.requeue_waiting(digest);
             }
@@ -81,7 +82,7 @@ impl Master {
     pub(super) fn fetch_from_site(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
         if is_kept_here(state, digest) {
-            // This store had the only copy.
+            // The master's store had the only copy, so the file is lost.
             self.replace_lost_output(now, digest, out);
         } else {
             leases.sites().fetch_output(state, digest, out);
@@ -123,7 +124,8 @@ impl Master {
     /// Recomputes an output that no site has any more. If that is impossible, the tasks that need it
     /// find out when they run.
     fn replace_lost_output(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
-        // Recompute before freeing, because the lineage otherwise forgets the output's maker.
+        // Recompute before freeing, because freeing discards the record of which task produced the
+        // file.
         let may_recover = self.recompute(now, digest, out);
         self.journal.record(MasterEvent::Freed(vec![digest]), out);
         if !may_recover {
@@ -143,7 +145,7 @@ impl Master {
         };
         let key = state.key(submitted.first);
         self.accept_tasks(now, submitted, out);
-        // The tasks that need the output have waited already.
+        // Run the recomputation first, because the tasks that need its output have already waited.
         self.attempts.leases.sched.move_to_front(key);
         true
     }
@@ -168,8 +170,8 @@ impl Master {
             record_data_path(journal, children, link, file.digest, request.place, out);
         }
         match request.asker {
-            Asker::User(user, ask) => {
-                let answer = FoundData { ask, found };
+            Asker::User(user, request_id) => {
+                let answer = FoundData { ask: request_id, found };
                 out.push(send_after(self.journal.last(), user, answer));
             }
             Asker::Lost(digest)
@@ -183,8 +185,8 @@ impl Master {
             }
             Asker::Lost(digest) => {
                 if !found.is_ok_and(|file| file.digest == digest) {
-                    // The file has changed or is gone. Its readers fail with an error that names
-                    // it.
+                    // The file has changed or is gone. Free it, so that its readers fail with an
+                    // error that names it.
                     let mut sites = self.attempts.leases.sites();
                     sites.end_retention(self.journal.state(), link, [digest]);
                     self.journal.record(MasterEvent::Freed(vec![digest]), out);
@@ -206,10 +208,10 @@ impl Master {
         if reply.ask < FIRST_DATA_REQUEST {
             return self.views.queries.forward_output(link, reply, out);
         }
-        let (ask, found) = (reply.ask, Err(DataUnavailable::NotOffered));
-        self.answer_data(now, link, FoundData { ask, found }, out);
+        let (request_id, found) = (reply.ask, Err(DataUnavailable::NotOffered));
+        self.answer_data(now, link, FoundData { ask: request_id, found }, out);
         let result = Err(WriteFailure::NotWritable);
-        self.accept_written(now, link, DataWritten { ask, result }, out);
+        self.accept_written(now, link, DataWritten { ask: request_id, result }, out);
     }
 
     /// Advances the writes of outputs to site storage, and accepts the results whose writes ended.
@@ -218,7 +220,8 @@ impl Master {
         for task in self.attempts.leases.advance_writes(now, &self.journal, out) {
             let leases = &self.attempts.leases;
             if let Some(TaskStage::Arriving { result, .. }) = leases.tasks().stage_of(task) {
-                // Delete relayed copies now, before the outcome adds references to them.
+                // Delete the copies that the master only fetched to relay them, before the outcome
+                // adds references to them.
                 let relayed = result
                     .ran
                     .stored()

@@ -7,7 +7,8 @@ use muster_proto::{Span, Time};
 use super::Master;
 
 impl Master {
-    /// Extends the waits for sites by the time that the master has slept, if it has.
+    /// If the process was suspended, extends the timeouts for disconnected sites by the time it
+    /// slept.
     pub(super) fn discount_sleep(&mut self, now: Time) {
         let Some(due) = self.heartbeat.take_if(|due| *due <= now) else {
             return;
@@ -20,7 +21,8 @@ impl Master {
         }
     }
 
-    /// Asks for regular ticks while the master waits for a site. A late tick then reveals a sleep.
+    /// Schedules regular ticks while the master waits for a site, so that a late tick reveals a
+    /// suspension.
     pub(super) fn schedule_heartbeat(&mut self, now: Time) {
         let is_waiting = self.attempts.leases.children.deadline().is_some()
             || self.attempts.queues.recovery().is_some()

@@ -1,4 +1,5 @@
-//! New tasks: submits, submits with keys, and retries.
+//! Handles submits and retries. A task may carry an idempotency *key*: submitting the key again
+//! reuses the earlier task if it is still valid, and replaces it otherwise.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +33,8 @@ impl Master {
     ) {
         let (session, sequence, has_keys) = (submit.session, submit.sequence, submit.has_keys());
         self.users.watchers.set_session(link, session);
-        // This precedes the checks, so that a repeat of an accepted submit is never refused.
+        // Detect a resent submit before validating, so that one that was accepted is never refused
+        // later.
         if let Some(answer) = answer_known_session(&self.journal, link, &submit) {
             return out.push(answer);
         }
@@ -40,9 +42,9 @@ impl Master {
         if self.is_draining {
             return out.push(send_now(link, reply(Err(SubmitRefusal::Leaving))));
         }
-        let checked = check_submit(self.state(), &submit, self.config.open_max);
+        let validation = check_submit(self.state(), &submit, self.config.open_max);
         let person = self.users.watchers.person(link);
-        if let Err(refusal) = checked.and_then(|()| check_reader(self.state(), person, &submit)) {
+        if let Err(refusal) = validation.and_then(|()| check_reader(self.state(), person, &submit)) {
             return out.push(send_now(link, reply(Err(refusal))));
         }
         for input in submit.files() {
@@ -115,8 +117,8 @@ impl Master {
         self.views.calling_tasks.last_progress = now;
     }
 
-    /// Submits the tasks of a group that do not continue an earlier task. Returns the task of each
-    /// key.
+    /// Submits a group of keyed tasks, reusing earlier tasks where possible. Returns the task for
+    /// each key.
     fn submit_keyed(
         &mut self,
         now: Time,
@@ -124,51 +126,52 @@ impl Master {
         group: TaskGroup,
         out: &mut Vec<Effect>,
     ) -> Vec<TaskId> {
-        let mut new = TaskGroup {
+        let mut new_group = TaskGroup {
             template: group.template,
             ..TaskGroup::default()
         };
-        let (mut tasks, mut continued) = (Vec::new(), Vec::new());
+        let (mut tasks, mut reused) = (Vec::new(), Vec::new());
         for (key, mut body) in group.keys.into_iter().zip(group.tasks) {
             let (state, stopping) = (self.state(), self.attempts.leases.stopping());
             let person = sender.person.as_deref();
-            let is_same = |earlier: &&TaskId| {
+            let is_reusable = |earlier: &&TaskId| {
                 !stopping.contains(**earlier)
-                    && state.continues_key(**earlier, &key, &new.template, &body)
+                    && state.continues_key(**earlier, &key, &new_group.template, &body)
             };
-            if let Some(earlier) = state.keys.find(person, &key).iter().find(is_same) {
+            if let Some(earlier) = state.keys.find(person, &key).iter().find(is_reusable) {
                 tasks.push(*earlier);
-                continued.push(*earlier);
+                reused.push(*earlier);
                 continue;
             }
             if let Some(earlier) = state.keys.find_rival(
                 person,
                 &key,
-                crate::durable::key_table::directory_of(&new.template),
+                crate::durable::key_table::directory_of(&new_group.template),
             ) {
                 self.replace_keyed(now, earlier, &mut body, out);
             }
             let first_new = self.state().numbering.next_task();
-            tasks.push(TaskId(first_new.0 + new.tasks.len() as u64));
-            new.keys.push(key);
-            new.tasks.push(body);
+            tasks.push(TaskId(first_new.0 + new_group.tasks.len() as u64));
+            new_group.keys.push(key);
+            new_group.tasks.push(body);
         }
         update_keyed(
             &mut self.journal,
             &mut self.attempts,
-            &continued,
-            &new.template,
+            &reused,
+            &new_group.template,
             out,
         );
         let watchers = &mut self.users.watchers;
-        reclaim_keys(&mut self.journal, watchers, sender.link, continued, out);
-        if !new.tasks.is_empty() {
-            self.add_group(now, sender, new, out);
+        reclaim_keys(&mut self.journal, watchers, sender.link, reused, out);
+        if !new_group.tasks.is_empty() {
+            self.add_group(now, sender, new_group, out);
         }
         tasks
     }
 
-    /// Ends the earlier task of a key, and drops its outcome. `body` is its replacement.
+    /// Cancels the earlier task of a key and drops its outcome. `body` is the task that replaces
+    /// it.
     fn replace_keyed(
         &mut self,
         now: Time,
@@ -200,7 +203,7 @@ impl Master {
         }
     }
 
-    /// Runs tasks again, and notes which ones the user has submitted again.
+    /// Retries failed tasks, and replies with their new numbers.
     pub(super) fn retry_tasks(
         &mut self,
         now: Time,
@@ -224,8 +227,8 @@ impl Master {
             self.users.watchers.watch_new_tasks(journal.state(), first);
         }
         self.files.eviction.unpin(journal.state());
-        // The reply is limited to one batch. With more tasks, clients list the followers
-        // themselves.
+        // Limit the reply to one batch. If there are more tasks, the client looks up the retried
+        // dependents itself.
         let tasks = known.into_iter().chain(new).take(BATCH_MAX).collect();
         out.push(send_after(journal.last(), link, Retried { tasks }));
     }

@@ -1,4 +1,7 @@
-//! Finishes a turn by emitting the effects of its inputs.
+//! The end of a turn. A turn is a batch of inputs followed by a tick. Inputs defer most of their
+//! work to the tick, which runs it in a fixed order.
+//!
+//! A task is *leased ahead* if it is sent to a site while its predecessors are still running there.
 
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::{TaskId, Time};
@@ -13,33 +16,34 @@ use crate::views::demand::announce_demand;
 use crate::{Effect, Master, MasterEvent};
 
 impl Master {
-    /// Ends a turn.
+    /// Runs the deferred work and emits its effects.
     ///
-    /// Each step comes after the steps that give it work, so that a task needs one turn from the
-    /// end of its predecessor to its lease. A step that leaves work asks for another tick.
+    /// Each step runs after the steps that give it work, so that a task can be leased in the same
+    /// turn in which its predecessor ends. A step that leaves work undone sets `needs_tick`.
     pub(super) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.needs_tick = false;
-        let first = out.len();
+        let first_effect = out.len();
         self.log_capacity(out);
 
-        // 1. Timers return tasks to their queues.
+        // 1. Run the timers that return tasks to their queues.
         self.expire_children(now, out);
         self.release_delayed_tasks(now, out);
 
-        // 2. Tasks end without a run. A cancelled task must not be leased below.
+        // 2. Apply updates, and end tasks that are cancelled or cannot run, before step 5 could
+        //    lease them.
         self.update_some(out);
         self.cancel_some(now, out);
         self.finish_stopping(now, out);
         self.fail_too_large(now, out);
         let pools = &self.views.pools;
-        let hopeless = self
+        let failed_outcomes = self
             .attempts
             .handle_job_ends(now, &self.journal, pools, out);
-        self.account(now, hopeless, out);
+        self.account(now, failed_outcomes, out);
         self.needs_tick |= self.attempts.leases.resume_deferred(out);
         self.write_outputs(now, out);
 
-        // 3. Finished tasks release or fail their successors, which may need lost outputs again.
+        // 3. Release or fail the successors of finished tasks, and recompute lost outputs.
         let Attempts { leases, queues } = &mut self.attempts;
         leases
             .sched
@@ -50,10 +54,10 @@ impl Master {
         // The dependents of tasks that ended in this step are checked in the next turn.
         self.needs_tick |= self.chains.dependents.has_due();
 
-        // 4. Kept files expire. Successors hold references to their inputs by now.
+        // 4. Expire cached files. This is safe now that successors hold references to their inputs.
         self.expire_kept_files(now, out);
 
-        // 5. Ready tasks get slots. A lease ahead needs the site of its predecessors.
+        // 5. Lease ready tasks. Then lease their successors ahead, now that the sites are known.
         if self.may_lease() {
             self.place_tasks(now, out);
             self.lease_ahead(now, out);
@@ -64,7 +68,8 @@ impl Master {
         self.attempts
             .update_reserves(now, &mut self.journal, &self.views.pools, out);
 
-        // 6. Frames are sent, after the records above. Only unsent streams are packed.
+        // 6. Send frames, after the records above. Then move the stdout and stderr of outcomes that
+        //    could not be sent to disk.
         let Master {
             journal,
             users,
@@ -78,14 +83,14 @@ impl Master {
         users.streams.pack(now, journal.state(), out);
         queues.retire_templates(journal, leases);
         leases.outbox.flush(journal.position().gates(), out);
-        insert_data_paths(journal.state(), &leases.children, first, out);
+        insert_data_paths(journal.state(), &leases.children, first_effect, out);
 
-        // 7. Files are deleted when no step can add a reference any more.
+        // 7. Delete files, now that no later step can add a reference.
         let sites = &mut leases.sites();
         self.needs_tick |= files.delete_unreferenced(now, journal, sites, out);
         self.needs_tick |= files.move_outputs_to_master(now, journal.state(), sites, out);
 
-        // 8. Views see the state at the end of the turn.
+        // 8. Report the resulting state.
         if self.views.announces_demand {
             announce_demand(&mut self.views.pools, &leases.sched, &leases.children, out);
         }
@@ -95,7 +100,7 @@ impl Master {
         self.schedule_heartbeat(now);
     }
 
-    /// Carries out a bounded part of the oldest update.
+    /// Applies the oldest update request to its next batch of tasks.
     fn update_some(&mut self, out: &mut Vec<Effect>) {
         if !self.users.updates.is_empty() {
             self.users
@@ -120,24 +125,25 @@ impl Master {
         if !self.attempts.leases.ahead.has_starting() {
             return;
         }
-        // Tasks that wait get the free slots first, so that chains do not keep a site to themselves.
+        // Give free slots to queued tasks first, so that chains cannot monopolize a site.
         if self.may_lease() {
             self.place_tasks(now, out);
         }
         self.attempts.start_successors(now, &self.journal, out);
     }
 
-    /// Queues the tasks that need not wait any more, and fails the tasks that would wait for ever.
+    /// Queues the tasks whose dependencies are met, and fails those whose dependencies never can
+    /// be.
     fn release_dependents(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Attempts { leases, queues } = &mut self.attempts;
         let (journal, dependents) = (&mut self.journal, &mut self.chains.dependents);
         let Released {
             mut ready,
             mut failed,
-            made,
+            made: met_outputs,
         } = dependents.take_released(journal.state(), leases);
         let (classes, intermediate) = (&mut queues.classes, &mut self.files.intermediate_outputs);
-        for (task, met) in made {
+        for (task, met) in met_outputs {
             if !failed.contains_key(&task)
                 && let Err(failure) = give_outputs(journal, classes, intermediate, task, &met, out)
             {
@@ -164,7 +170,7 @@ impl Master {
                         .promote_lease_ahead(now, &self.journal, task, out);
                     outcomes.extend(self.accept_arrived(now, task, out));
                 } else if !queues.is_recovering(task) {
-                    // A task from an earlier epoch is queued by the recovery instead.
+                    // Tasks that restart recovery is holding back are queued when it ends.
                     queues.enqueue(self.journal.state(), leases, task, None);
                 }
             }
@@ -209,14 +215,14 @@ impl Master {
         // Aborted tasks are placed again in the next turn.
         self.needs_tick |= !stragglers.aborted.is_empty();
         for straggler in stragglers.aborted {
-            let given_up = self
+            let outcome = self
                 .attempts
                 .abort(now, &self.journal, straggler.key.task, out);
-            self.give_up(now, given_up, out);
+            self.give_up(now, outcome, out);
         }
         let Attempts { leases, queues } = &mut self.attempts;
-        for second in stragglers.speculative_runs {
-            leases.assign_speculative_run(now, &mut self.journal, &queues.variants, second, out);
+        for placement in stragglers.speculative_runs {
+            leases.assign_speculative_run(now, &mut self.journal, &queues.variants, placement, out);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Keeps the master's ledger: meters its own workers, and records the rows that its sites send.
+//! Maintains the master's ledger of core time: meters its directly connected workers, and records
+//! the usage rows that sites send.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,8 @@ use crate::views::status::ledger_times;
 use crate::{Effect, LogEvent, Master, MasterEvent};
 
 impl Master {
-    /// Charges what a frame says about attempts and batch jobs. Call this before the frame ends leases.
+    /// Charges the attempt and batch job time that a frame reports. Call this before handling the
+    /// frame, while the leases still exist.
     pub(super) fn meter_frame(&mut self, now: Time, link: LinkId, frame: &Frame) {
         let Some(ledger) = &mut self.ledger else {
             return;
@@ -45,7 +47,7 @@ impl Master {
                 .filter(|report| state.open.contains_key(&report.task))
             {
                 let attempt = state.attempt(report.task, report.attempt_no);
-                let leased = if leases.tasks().is_leased(attempt, child) {
+                let lease_cost = if leases.tasks().is_leased(attempt, child) {
                     cost_of(attempt.key)
                 } else {
                     None
@@ -53,7 +55,7 @@ impl Master {
                 entries.extend(
                     ledger
                         .meter
-                        .note_end(now, worker, attempt, &report.end, leased),
+                        .note_end(now, worker, attempt, &report.end, lease_cost),
                 );
             }
         }
@@ -71,7 +73,8 @@ impl Master {
         }
     }
 
-    /// Records the charges of the master's own workers that are due.
+    /// Journals the pending charges for the master's own workers, if they are due or the master is
+    /// shutting down.
     pub(super) fn record_own_usage(&mut self, now: Time, out: &mut Vec<Effect>) {
         if let Some(ledger) = &mut self.ledger {
             let due_by = if self.is_draining {
@@ -101,7 +104,8 @@ impl Master {
         for rows in UsageRow::cut(rows) {
             self.journal.record(MasterEvent::Used(rows), out);
         }
-        // The event log already has the time of the attempts that became outcomes.
+        // The event log already counts the attempts that became outcomes, so add a person's total
+        // only if the ledger shows more.
         for (person, time) in ledger_times(self.state())
             .iter()
             .filter(|(person, _)| people.contains(*person))

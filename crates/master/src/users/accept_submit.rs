@@ -1,4 +1,5 @@
-//! Accepts users' tasks.
+//! Validates, numbers and queues submitted tasks. Each submit frame carries a session id and a
+//! sequence number, so that a resent frame is not applied twice.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ pub(crate) struct Sender {
     pub person: Option<String>,
     pub session: u64,
     pub sequence: u64,
-    /// What the tasks add to their submit, if they have one.
+    /// Metadata for the submit table, used if the tasks belong to a named submit.
     pub part: SubmitPart,
 }
 
@@ -35,13 +36,14 @@ pub(crate) fn answer_known_session(
     submit: &Submit,
 ) -> Option<Effect> {
     let sequence = submit.sequence;
-    // A repeated submit with keys is processed again, and finds its tasks by their keys.
+    // A resent submit with idempotency keys is processed again, because its reply is rebuilt by
+    // looking up the keys.
     let is_repeated = |session: &&Session| {
         session.sequence > sequence || session.sequence == sequence && !submit.has_keys()
     };
-    let before = journal.state().sessions.get(&submit.session);
-    if let Some(before) = before.filter(is_repeated) {
-        let result = Ok((before.first, before.count));
+    let previous = journal.state().sessions.get(&submit.session);
+    if let Some(previous) = previous.filter(is_repeated) {
+        let result = Ok((previous.first, previous.count));
         let accepted = wire::Submitted { sequence, result };
         return Some(send_after(journal.last(), link, accepted));
     }
@@ -49,7 +51,7 @@ pub(crate) fn answer_known_session(
     (submit.session == RECOMPUTE_SESSION).then_some(Output::Close { link, code })
 }
 
-/// Checks that the master can accept tasks.
+/// Checks that the submit's dependencies exist and that its tasks fit in the queue.
 pub(crate) fn check_submit(
     state: &DurableState,
     submit: &Submit,
@@ -91,17 +93,17 @@ pub(crate) fn number_group(
     complete_template(&mut template, sender.person.as_deref(), &tasks);
     let part = template.submit.map(|_| sender.part.clone());
     let state = journal.state();
-    // The frames of a session usually have one template, which is recorded once.
+    // Reuse the session's previous template if it is identical, so that it is journaled only once.
     let last = state
         .sessions
         .get(&sender.session)
         .map(|session| session.template);
-    let known = last.filter(|known| {
-        let shared = state.templates.get(known);
+    let reused_template = last.filter(|reused_template| {
+        let shared = state.templates.get(reused_template);
         shared.is_some_and(|shared| shared.template == template)
     });
-    let (template, contents) = match known {
-        Some(known) => (known, None),
+    let (template, contents) = match reused_template {
+        Some(reused_template) => (reused_template, None),
         None => (variants.number_template(state), Some(template)),
     };
     Submitted {
@@ -126,19 +128,20 @@ pub(crate) fn accept_tasks(
     out: &mut Vec<Effect>,
 ) {
     let (template, first, count) = (submitted.template, submitted.first, submitted.tasks.len());
-    let own = submitted.tasks.iter().flat_map(TaskBody::files);
+    let task_inputs = submitted.tasks.iter().flat_map(TaskBody::files);
     let shared = submitted
         .contents
         .iter()
         .flat_map(|template| template.files());
     let site_outputs = &journal.state().site_outputs;
-    if own
+    if task_inputs
         .chain(shared)
         .any(|input| site_outputs.contains_key(&input.file.digest))
     {
         attempts.queues.classes.place_near_outputs(template);
     }
-    // Tasks without dependencies or progress have no variant, so they share one class lookup.
+    // Fast path: tasks without dependencies or saved progress all go straight into the template's
+    // queue.
     let is_plain = submitted
         .tasks
         .iter()
@@ -159,7 +162,7 @@ pub(crate) fn accept_tasks(
     }
 }
 
-/// Releases the templates of sessions without a link, and with them their common inputs.
+/// Ends disconnected sessions, which releases their templates and the templates' input files.
 pub(crate) fn end_sessions(
     journal: &mut MasterJournal,
     mut sessions: Vec<u64>,
@@ -175,8 +178,8 @@ pub(crate) fn end_sessions(
 /// Fills in a template's submitter and required capabilities, which only the master may set.
 fn complete_template(template: &mut Arc<Template>, person: Option<&str>, tasks: &[TaskBody]) {
     let needs: Capabilities = tasks.iter().map(TaskBody::needs).collect();
-    let heaviest = tasks.iter().map(TaskBody::weight).max().unwrap_or(0);
-    let needs = needs | Capabilities::of_weight(template.weight() + heaviest);
+    let max_body_weight = tasks.iter().map(TaskBody::weight).max().unwrap_or(0);
+    let needs = needs | Capabilities::of_weight(template.weight() + max_body_weight);
     let needs = needs.without(Capabilities::OF_MASTERS);
     if (template.submitter.as_deref(), template.body_needs) != (person, needs) {
         let template = Arc::make_mut(template);

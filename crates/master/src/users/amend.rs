@@ -1,4 +1,5 @@
-//! Replaces the files or options of failed tasks before a retry. Everything else stays as recorded.
+//! Replaces the input files or options of failed tasks before a retry, for example with a corrected
+//! script. A file that the failed task itself may have written is not replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use crate::durable::snapshot::ITEM_BYTES;
 use crate::journal::MasterJournal;
 use crate::{Amended, DurableState, Effect, MasterEvent};
 
-/// Replaces the inputs of `person`'s failed tasks with the inputs in `files` and `tasks`.
+/// Replaces the inputs of `person`'s failed tasks. `files` has the new shared inputs, and `tasks`
+/// has each task's own.
 pub(crate) fn amend_tasks(
     journal: &mut MasterJournal,
     variants: &mut Variants,
@@ -25,7 +27,7 @@ pub(crate) fn amend_tasks(
     out: &mut Vec<Effect>,
 ) {
     let mut by_template: BTreeMap<TemplateId, BTreeMap<TaskId, TaskBody>> = BTreeMap::new();
-    // The common inputs that one of the tasks has returned.
+    // The names of shared inputs that are really outputs of one of the failed tasks.
     let mut returned = BTreeSet::new();
     for (task, new) in tasks.filter(|(task, _)| journal.state().submitters.of(*task) == person) {
         if let Some(failed) = journal.state().failed.get(task) {
@@ -64,7 +66,7 @@ pub(crate) fn amend_tasks(
     }
 }
 
-/// Replaces options of failed tasks.
+/// Applies option changes to failed tasks.
 pub(crate) fn change_options(
     journal: &mut MasterJournal,
     variants: &mut Variants,
@@ -86,7 +88,8 @@ pub(crate) fn change_options(
     }
 }
 
-/// Records that failed tasks of `template` have these bodies, and the template `amended`.
+/// Journals the new bodies of failed tasks, and their new template if `amended` differs from
+/// `template`.
 fn record_amended(
     journal: &mut MasterJournal,
     variants: &mut Variants,
@@ -112,10 +115,10 @@ fn record_amended(
 }
 
 impl DurableState {
-    /// Whether a failed task has returned a file with the name of one of its inputs. Its retry
-    /// must recognise that file.
-    pub(crate) fn has_returned_input(&self, task: TaskId, ran: &RunResult) -> bool {
-        let names: BTreeSet<&RelPath> = ran.file_names().collect();
+    /// Returns whether a failed task returned an output with the same name as one of its inputs.
+    /// The outputs are then kept, so that a retry does not mistake that file for a corrected input.
+    pub(crate) fn has_returned_input(&self, task: TaskId, run_result: &RunResult) -> bool {
+        let names: BTreeSet<&RelPath> = run_result.file_names().collect();
         self.failed.get(task).is_some_and(|failed| {
             let common = &self.templates[&failed.template].template.inputs;
             common
@@ -133,14 +136,15 @@ fn amended_body(
     new: TaskBody,
 ) -> TaskBody {
     let returned = returned_inputs(template, recorded, outputs, &new.inputs);
-    // Journals of wire version 8 have the outputs of other tasks among the inputs.
-    let is_made = |name: &RelPath| {
+    // Keep inputs that came from other tasks. Journals from wire version 8 store them among the
+    // ordinary inputs.
+    let is_from_predecessor = |name: &RelPath| {
         new.dependencies
             .iter()
             .any(|dependency| dependency.input_name() == Some(name))
     };
     let is_kept = |name: &RelPath| {
-        is_made(name) || returned.contains(name) || is_written(template, recorded, name)
+        is_from_predecessor(name) || returned.contains(name) || is_written(template, recorded, name)
     };
     TaskBody {
         inputs: replaced(&recorded.inputs, &new.inputs, is_kept).into(),
@@ -149,11 +153,12 @@ fn amended_body(
     }
 }
 
-/// Whether the user's file `name` may have been written by the failed task.
+/// Returns whether the user's file `name` may have been written by the failed task.
 ///
-/// A retry that read such a file would repeat part of the work or, with a checkpoint, skip the
-/// earlier steps. An input that is merely inside an output directory or matches a pattern may
-/// instead be the corrected script. With `--output .`, the same applies to a new file.
+/// Such a file must not become an input, because the retry would repeat part of the work or, with a
+/// checkpoint, skip the earlier steps. Unless the task uses checkpoints, there are two exceptions
+/// that may be the user's corrections: an original input that merely matches an output directory or
+/// pattern, and a new file under `--output .`.
 fn is_written(template: &Template, body: &TaskBody, name: &RelPath) -> bool {
     let was_input = || {
         template
@@ -184,10 +189,10 @@ fn returned_inputs(
         .iter()
         .map(|output| (&output.name, output.file))
         .collect();
-    let are_many = outputs.len() > SEPARATE_FILES_MAX;
+    let are_packed = outputs.len() > SEPARATE_FILES_MAX;
     let is_returned = |input: &&InputFile| {
         by_name.get(&input.name) == Some(&input.file)
-            || are_many
+            || are_packed
                 && template
                     .outputs
                     .iter()

@@ -1,5 +1,5 @@
-//! Cancels tasks, a bounded number in each turn. Running tasks may first be told to exit, so that
-//! they can save their state.
+//! Cancels tasks, in batches of bounded size per tick. Running tasks may first be told to exit, so
+//! that they can save their state.
 
 use std::collections::VecDeque;
 
@@ -18,10 +18,10 @@ use crate::users::delivery::merge_ranges;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect};
 
-/// The requests to cancel tasks that are not answered yet.
+/// The cancellation requests that have not been answered yet.
 #[derive(Debug, Default)]
 pub(crate) struct Cancellations {
-    /// Requests that are not carried out completely, oldest first.
+    /// Requests with tasks left to process, oldest first.
     queue: VecDeque<Cancellation>,
     /// Requests that wait for running tasks to exit.
     unanswered: Vec<Cancellation>,
@@ -69,13 +69,13 @@ impl Cancellations {
         });
     }
 
-    /// Whether tasks beyond a failure limit are still in their queues.
+    /// Returns whether a cancellation caused by `--max-fails` is still in progress.
     pub fn is_enforcing_limit(&self) -> bool {
         self.queue.iter().any(|request| request.link.is_none())
     }
 
-    /// Carries out a bounded part of the oldest request, if there is one. Returns the tasks that are
-    /// to be cancelled at once.
+    /// Processes the next batch of the oldest request, if there is one. Returns the tasks that the
+    /// caller must cancel immediately.
     pub fn take_next(
         &mut self,
         now: Time,
@@ -88,11 +88,12 @@ impl Cancellations {
             let open = state.open.range(first..=last).map(|(task, _)| task);
             tasks.extend(open.take(PLACEMENTS_PER_CALL_MAX - tasks.len()));
             if tasks.len() == PLACEMENTS_PER_CALL_MAX {
-                // Stopping tasks stay open for a while, so the range must resume after them.
-                let done = tasks.last().map_or(last, |task| *task);
+                // Resume after the last task taken. Rescanning the range would find the tasks that
+                // are still exiting again.
+                let last_taken = tasks.last().map_or(last, |task| *task);
                 cancellation.ranges.pop();
-                let rest = (TaskId(done.0.saturating_add(1)), last);
-                cancellation.ranges.extend((done < last).then_some(rest));
+                let rest = (TaskId(last_taken.0.saturating_add(1)), last);
+                cancellation.ranges.extend((last_taken < last).then_some(rest));
                 break;
             }
             cancellation.ranges.pop();
@@ -109,7 +110,8 @@ impl Cancellations {
         cancellation.count += tasks.len() as u64;
         if cancellation.running_tasks == RunningTasks::Stopped {
             tasks.retain(|task| {
-                // A command and the master may both react to the same failure, which must not cut the grace time short.
+                // A second stop request normally cancels a task at once. Not so with a failure
+                // limit, because the client and the master may both react to the same failure.
                 let was_stopping = leases.stopping().contains(*task)
                     && state
                         .described(*task)
@@ -146,7 +148,7 @@ impl Cancellations {
     }
 }
 
-/// Ends the attempts of open tasks at once. Returns their outcomes.
+/// Cancels the attempts of `tasks` immediately, and returns the tasks' outcomes.
 pub(crate) fn cancel_tasks(
     now: Time,
     state: &DurableState,

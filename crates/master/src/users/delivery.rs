@@ -1,4 +1,6 @@
-//! Delivers outcomes to the users that watch their tasks, a window at a time.
+//! Delivers outcomes to the users that watch their tasks. Each link has a window of at most
+//! `OUTCOMES_OUT_MAX` unacknowledged outcomes. If an outcome's stdout and stderr were moved to a
+//! file (a *pack*), it is sent after that file is loaded.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,35 +19,36 @@ use crate::users::ownership::Person;
 use crate::users::packed_streams::UnsentStreams;
 use crate::{DurableState, Effect, UndeliveredOutcomes};
 
-/// The links of users.
+/// The delivery state of each connected user.
 #[derive(Debug, Default)]
 pub(crate) struct Watchers(BTreeMap<LinkId, Watcher>);
 
-/// A user's link: the tasks it watches, and the outcomes under way to it.
+/// One user connection: the tasks that it watches, and the outcomes in flight to it.
 #[derive(Debug)]
 struct Watcher {
     person: Person,
     /// The session of the link's last submit.
     session: Option<u64>,
-    /// If set, the link also watches its person's future tasks from this number on.
+    /// If set, the link also watches all its user's tasks from this number on, including future
+    /// ones.
     future_from: Option<TaskId>,
     /// The watched tasks, as sorted and disjoint ranges.
     ranges: Vec<(TaskId, TaskId)>,
     /// Outcomes that were sent and not acknowledged.
     in_flight: BTreeSet<TaskId>,
-    /// The outcomes of `in_flight` that are still to be sent, in order, each with the pack of
-    /// streams that it waits for.
+    /// The outcomes in `in_flight` that are not sent yet, in order, each with the pack that it
+    /// waits for, if any.
     queue: VecDeque<(Outcome, Option<Digest>)>,
     /// The number of watched tasks that have no outcome.
     open: u64,
-    /// Watched tasks whose outcome came since outcomes were last sent.
+    /// Watched tasks that have finished since outcomes were last sent.
     new: Vec<TaskId>,
     /// Whether there may be unsent outcomes besides those in `new`.
     is_behind: bool,
 }
 
 impl Watchers {
-    /// Whether the user at a link waits for an unfinished task.
+    /// Returns whether the user at `link` watches an unfinished task.
     pub fn is_waiting(&self, link: LinkId) -> bool {
         self.0.get(&link).is_some_and(|watcher| watcher.open > 0)
     }
@@ -54,7 +57,7 @@ impl Watchers {
         self.0.insert(link, Watcher::new(person));
     }
 
-    /// Removes a lost link. Returns its session, unless another link has taken that over.
+    /// Removes a lost link. Returns its session, unless another link uses the same session.
     pub fn disconnect(&mut self, link: LinkId) -> Option<u64> {
         let session = self.0.remove(&link)?.session?;
         let mut others = self.0.values();
@@ -63,7 +66,7 @@ impl Watchers {
             .then_some(session)
     }
 
-    /// Returns who uses a link.
+    /// Returns the user at `link`.
     pub fn person(&self, link: LinkId) -> Option<&Person> {
         self.0.get(&link).map(|watcher| &watcher.person)
     }
@@ -73,7 +76,7 @@ impl Watchers {
         self.person(link)?.name.as_deref()
     }
 
-    /// Whether a person has a link.
+    /// Returns whether the named user, or the owner for `None`, is connected.
     pub fn is_connected(&self, name: Option<&str>) -> bool {
         self.0
             .values()
@@ -100,8 +103,8 @@ impl Watchers {
             return;
         };
         let mut ranges = merge_ranges(watch.ranges);
-        // On a skipped task number, a client that does not check incarnations would wait forever or
-        // mistake the silence for success.
+        // Reject task numbers that were skipped after a restore. A client that has not noticed the
+        // restore would wait forever, or mistake the silence for success.
         if ranges
             .iter()
             .any(|(_, last)| state.numbering.is_skipped(*last))
@@ -151,7 +154,7 @@ impl Watchers {
         }
     }
 
-    /// Adds the new tasks from `first` on to the watches that include future tasks of their person.
+    /// Adds the tasks from `first` on to each link that watches its submitter's future tasks.
     pub fn watch_new_tasks(&mut self, state: &DurableState, first: TaskId) {
         for watcher in self.0.values_mut() {
             let Some(from) = watcher.future_from else {
@@ -168,7 +171,7 @@ impl Watchers {
         }
     }
 
-    /// Notes that a task has its outcome.
+    /// Queues a finished task for the links that watch it.
     pub fn add_outcome(&mut self, task: TaskId) {
         for watcher in self.0.values_mut().filter(|watcher| watcher.watches(task)) {
             watcher.open = watcher.open.saturating_sub(1);
@@ -236,7 +239,8 @@ impl Watchers {
             for outcomes in batches {
                 unsent -= outcomes.len() as u64;
                 let open = watcher.open + unsent;
-                // A user must not act on an outcome that a crash could still replace by another.
+                // Wait until the outcomes are durable, so that a user never acts on one that a
+                // crash could undo.
                 out.push(send_after(
                     journal.last(),
                     *link,
@@ -248,7 +252,7 @@ impl Watchers {
 }
 
 impl Watcher {
-    /// A new link, which watches nothing yet.
+    /// Creates a watcher that watches nothing yet.
     fn new(person: Person) -> Watcher {
         Watcher {
             person,
@@ -267,7 +271,7 @@ impl Watcher {
     fn take_next(&mut self, undelivered: &UndeliveredOutcomes) -> Vec<Outcome> {
         let new = std::mem::take(&mut self.new);
         if !self.is_behind && self.in_flight.len() + new.len() <= OUTCOMES_OUT_MAX {
-            // Tasks that recompute outputs have no undelivered outcome.
+            // Skip tasks without an undelivered outcome, such as the master's own recomputations.
             let outcomes = new.iter().filter_map(|task| undelivered.get(task));
             let outcomes: Vec<Outcome> = outcomes.map(Cow::into_owned).collect();
             self.in_flight
@@ -275,7 +279,7 @@ impl Watcher {
             return outcomes;
         }
         self.is_behind = true;
-        // The scan below is worth it only when half of the window is free.
+        // Wait until half the window is free, to amortize the scan below.
         if self.in_flight.len() > OUTCOMES_OUT_MAX / 2 {
             return Vec::new();
         }
@@ -322,10 +326,10 @@ impl Watcher {
         waiting.sum::<usize>().saturating_sub(self.in_flight.len()) as u64
     }
 
-    /// Whether a range holds `task`. Costs O(log n).
+    /// Returns whether `task` is watched. Costs O(log n).
     fn watches(&self, task: TaskId) -> bool {
-        let begun = self.ranges.partition_point(|(first, _)| *first <= task);
-        self.ranges[..begun]
+        let end_index = self.ranges.partition_point(|(first, _)| *first <= task);
+        self.ranges[..end_index]
             .last()
             .is_some_and(|(_, last)| task <= *last)
     }

@@ -1,4 +1,4 @@
-//! Drains: users keep the master's tasks away from hosts and sites for a time.
+//! Drains: time windows, set by a user, in which a host or site gets none of this master's tasks.
 
 use muster_proto::reason::NoteKind;
 use muster_proto::wire::{DrainChange, Drains};
@@ -21,7 +21,8 @@ pub(crate) fn change_drains(
     let mut windows = journal.state().drains.clone();
     change.apply_to(&mut windows);
     if windows != journal.state().drains {
-        // A site would refuse a task that overtakes the end of its drain.
+        // Hold assignments until the change is sent. Otherwise a task could reach a site before the
+        // news that its drain has ended, and be refused.
         journal.record_before_assignments(MasterEvent::Drained(windows), out);
         sched.set_drains(journal.state().master, &journal.state().drains, wall);
         for link in children.foreman_links() {
@@ -39,7 +40,7 @@ pub(crate) fn change_drains(
     ));
 }
 
-/// Tells a child that has connected of the drains, if it is a foreman and there are any.
+/// Sends the drains, if there are any, to a newly connected foreman. Does nothing for a worker.
 pub(crate) fn tell_drains(
     journal: &MasterJournal,
     children: &ChildRegistry,
@@ -57,18 +58,18 @@ pub(crate) fn tell_drains(
     }
 }
 
-/// Names the hosts and sites that get no tasks now.
+/// Returns a status note for each host or site that is currently drained.
 pub(crate) fn drain_notes(
     now: Time,
     state: &DurableState,
     wall: WallStart,
 ) -> impl Iterator<Item = NoteKind> {
     let windows = state.drains.iter();
-    let present = windows.filter(move |window| {
+    let active = windows.filter(move |window| {
         let ends = wall.time_of(window.ends_ms);
         wall.time_of(window.begins_ms) <= now && now < ends
     });
-    present.map(|window| NoteKind::Drained {
+    active.map(|window| NoteKind::Drained {
         name: window.name.clone(),
     })
 }

@@ -10,13 +10,15 @@ use muster_proto::task_set::TaskSet;
 use super::cancellation::{Cancellations, RunningTasks};
 use crate::DurableState;
 
-/// The exceeded limits. After a restart, they follow from the recorded counts again.
+/// The limits that have been exceeded. After a restart, they are derived again from the journaled
+/// failure counts.
 #[derive(Debug, Default)]
 pub(crate) struct FailureLimits(BTreeMap<FailureLimit, ExceededLimit>);
 
 #[derive(Debug, Default)]
 struct ExceededLimit {
-    /// The first task that has not been checked. The command may still be submitting.
+    /// The first task that has not been checked. New tasks are checked too, because the command may
+    /// still be submitting.
     unchecked: TaskId,
     last_cancelled: Option<TaskId>,
 }
@@ -43,7 +45,8 @@ impl FailureLimits {
                     .filter(|(_, shared)| shared.template.failure_limit == Some(*limit))
                     .map(|(id, _)| *id),
             );
-            // Tasks of other commands may need the outputs that the master recomputes.
+            // Spare the tasks that recompute lost outputs, because other commands may need those
+            // outputs.
             let tasks = state.open.range(first..).filter(|(task, open)| {
                 templates.contains(&open.template) && state.lineage.recomputed_by(*task).is_empty()
             });
@@ -64,7 +67,8 @@ impl FailureLimits {
         }
     }
 
-    /// Says why tasks were cancelled, until their user has received the outcomes.
+    /// Returns status notes that explain the cancellations, until the user has received the
+    /// outcomes.
     pub fn notes(&self, state: &DurableState) -> impl Iterator<Item = NoteKind> {
         let notes = self.0.iter().filter_map(|(limit, exceeded)| {
             let task = exceeded

@@ -1,7 +1,8 @@
-//! Looks up the keys of submitted tasks, and releases keys (U3).
+//! Expires and releases idempotency keys. A key lets an application resubmit a task after a restart
+//! and get the same result (guarantee U3).
 //!
-//! A submit with keys is a single request. Each of its tasks either continues or replaces the
-//! earlier task with the same key, so repeating the request adds no tasks.
+//! Each task in a keyed submit either reuses or replaces the earlier task with the same key, so
+//! repeating the submit adds no tasks.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -16,7 +17,7 @@ use crate::journal::MasterJournal;
 use crate::users::delivery::Watchers;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// The live state of keys.
+/// The in-memory state of keys. The keys themselves are in `durable::key_table`.
 #[derive(Debug, Default)]
 pub(crate) struct LiveKeys {
     /// Delivered tasks, by the time at which their keys are released.
@@ -56,8 +57,8 @@ impl LiveKeys {
         self.replaced.remove(&task)
     }
 
-    /// Releases the keys of delivered tasks after [`KEY_AGE_MAX`] if their submitter is away. If
-    /// the disk has no space for results, releases the keys of all delivered tasks.
+    /// Releases the keys of delivered tasks after [`KEY_AGE_MAX`], unless their submitter is
+    /// connected. If the disk has no space for results, releases the keys of all delivered tasks.
     pub fn expire(
         &mut self,
         now: Time,
@@ -66,14 +67,14 @@ impl LiveKeys {
         arrivals: &Arrivals,
         out: &mut Vec<Effect>,
     ) {
-        let is_full = arrivals.fetches.out_of_space_count() > 0;
-        let count = self.due.partition_point(|(at, _)| is_full || *at <= now);
+        let is_disk_full = arrivals.fetches.out_of_space_count() > 0;
+        let count = self.due.partition_point(|(at, _)| is_disk_full || *at <= now);
         let (state, mut released) = (journal.state(), Vec::new());
         for (_, task) in Vec::from_iter(self.due.drain(..count)) {
             let Some(entry) = state.keys.get(task) else {
                 continue;
             };
-            if !is_full && watchers.is_connected(entry.person.as_deref()) {
+            if !is_disk_full && watchers.is_connected(entry.person.as_deref()) {
                 self.add(now, task);
             } else if state.is_delivered(task) {
                 released.push(task);
@@ -91,7 +92,7 @@ impl LiveKeys {
     }
 }
 
-/// Sends the outcomes of continued tasks again, even if they were already delivered.
+/// Redelivers the outcomes of tasks whose keys were submitted again.
 pub(crate) fn reclaim_keys(
     journal: &mut MasterJournal,
     watchers: &mut Watchers,
@@ -119,8 +120,8 @@ pub(crate) fn release_keys(
 ) -> Vec<TaskId> {
     let (state, mut tasks) = (journal.state(), BTreeSet::from_iter(frame.tasks));
     if frame.includes_delivered {
-        let all = state.keys.iter().map(|(task, _)| task);
-        tasks.extend(all.filter(|task| state.is_delivered(*task)));
+        let keyed_tasks = state.keys.iter().map(|(task, _)| task);
+        tasks.extend(keyed_tasks.filter(|task| state.is_delivered(*task)));
     }
     tasks.retain(|task| {
         let entry = state.keys.get(*task);

@@ -7,7 +7,7 @@ use muster_proto::wire::{Activity, SiteActivity};
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// Records the new sites of a foreman's report.
+/// Records the sites in a foreman's activity report that are not known yet.
 pub(crate) fn note_sites(journal: &mut MasterJournal, activity: &Activity, out: &mut Vec<Effect>) {
     let Activity::Sites(sites) = activity else {
         return;
@@ -27,11 +27,12 @@ pub(crate) fn forget_site(journal: &mut MasterJournal, site: String, out: &mut V
     }
 }
 
-/// Adds the known sites that `sites` lacks, and removes the lost ones that were forgotten.
+/// Adds each known site that is missing from the sorted list `sites`, marked as silent. Removes
+/// lost sites that a user has told the master to forget.
 pub(crate) fn add_lost_sites(state: &DurableState, sites: &mut Vec<SiteActivity>) {
     sites.retain(|activity| !activity.is_lost() || state.known_sites.contains(&activity.site));
     for name in &state.known_sites {
-        if let Err(at) = sites.binary_search_by(|activity| activity.site.cmp(name))
+        if let Err(index) = sites.binary_search_by(|activity| activity.site.cmp(name))
             && sites.len() < SITES_LISTED_MAX
         {
             let site = SiteActivity {
@@ -39,7 +40,7 @@ pub(crate) fn add_lost_sites(state: &DurableState, sites: &mut Vec<SiteActivity>
                 is_silent: true,
                 ..SiteActivity::default()
             };
-            sites.insert(at, site);
+            sites.insert(index, site);
         }
     }
 }

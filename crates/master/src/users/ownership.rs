@@ -1,4 +1,5 @@
-//! Tracks which invited person submitted each task. All other tasks belong to the project's owner.
+//! Task ownership and access checks. Records which invited user submitted each task, and restricts
+//! such users to their own tasks. All other tasks belong to the project's owner.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use muster_proto::{Peer, Role, TaskId, Time};
 use crate::DurableState;
 use crate::views::history::{TaskEvent, TaskHistory};
 
-/// People and their tasks, in ranges without overlaps.
+/// The submitters of tasks, stored as disjoint ranges of task numbers.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Submitters {
     /// Maps the first task of each range to the last task and the submitter.
@@ -21,17 +22,17 @@ pub struct Submitters {
 impl Submitters {
     /// Adds a person's tasks, which must have higher numbers than all known tasks.
     pub(crate) fn add(&mut self, first: TaskId, last: TaskId, name: &str) {
-        if let Some(mut before) = self.ranges.last_entry()
-            && before.get().0.0 + 1 == first.0
-            && before.get().1 == name
+        if let Some(mut last_range) = self.ranges.last_entry()
+            && last_range.get().0.0 + 1 == first.0
+            && last_range.get().1 == name
         {
-            before.get_mut().0 = last;
+            last_range.get_mut().0 = last;
             return;
         }
         self.ranges.insert(first, (last, name.to_owned()));
     }
 
-    /// Forgets tasks before `first`, which are gone.
+    /// Drops the ranges that end before `first`.
     pub(crate) fn forget_before(&mut self, first: TaskId) {
         while let Some(range) = self.ranges.first_entry()
             && range.get().0 < first
@@ -40,7 +41,8 @@ impl Submitters {
         }
     }
 
-    /// Forgets the numbers after `last_used`. A crash may have lost the record of their tasks.
+    /// Drops the task numbers after `last_used`. They exist if a crash kept the submitter's record
+    /// but lost the record of the tasks.
     pub(crate) fn forget_after(&mut self, last_used: TaskId) {
         self.ranges.retain(|first, (last, _)| {
             *last = last_used.min(*last);
@@ -48,7 +50,7 @@ impl Submitters {
         });
     }
 
-    /// The person who submitted a task.
+    /// Returns who submitted `task`, or `None` for the project's owner.
     pub fn of(&self, task: TaskId) -> Option<&str> {
         let (_, (last, name)) = self.ranges.range(..=task).next_back()?;
         (*last >= task).then_some(name.as_str())
@@ -83,21 +85,21 @@ impl Submitters {
         own
     }
 
-    /// The number of ranges.
+    /// Returns the number of ranges.
     pub(crate) fn len(&self) -> usize {
         self.ranges.len()
     }
 
-    /// Each range with its person.
+    /// Iterates over the ranges as `(first, last, submitter)`.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (TaskId, TaskId, String)> {
         { self.ranges.iter() }.map(|(first, (last, name))| (*first, *last, name.clone()))
     }
 }
 
-/// A person who uses a master.
+/// A connected user and their permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Person {
-    /// The name, or `None` for commands that run from the federation's own home.
+    /// The user's name, or `None` for the federation's owner.
     pub name: Option<String>,
     /// Whether the person may only act on their own tasks.
     pub is_limited: bool,
@@ -128,24 +130,25 @@ pub(crate) fn check_reader(
         return Ok(());
     };
     let tasks = submit.templates().flat_map(|(_, tasks)| tasks);
-    // An amendment of a task that is not the person's has no effect. A restore may have lost that task.
-    let has_effect = |at: usize| {
+    // Skip amendments to tasks that the person does not own, because they are ignored anyway. This
+    // can happen legitimately if a restore has lost the task.
+    let has_effect = |index: usize| {
         submit
             .amends
-            .get(at)
+            .get(index)
             .is_none_or(|task| state.submitters.of(*task) == person.name.as_deref())
     };
     let tasks = tasks
         .enumerate()
-        .filter(|(at, _)| !submit.groups.is_empty() || has_effect(*at));
+        .filter(|(index, _)| !submit.groups.is_empty() || has_effect(*index));
     for dependency in tasks.flat_map(|(_, task)| &task.dependencies) {
-        let is_read = match dependency.kind {
+        let reads_output = match dependency.kind {
             DependencyKind::Output(_)
             | DependencyKind::RenamedOutput { .. }
             | DependencyKind::Overlay(_) => true,
             DependencyKind::Succeeded | DependencyKind::Failed | DependencyKind::Ended => false,
         };
-        if is_read && state.submitters.of(dependency.last) != person.name.as_deref() {
+        if reads_output && state.submitters.of(dependency.last) != person.name.as_deref() {
             return Err(SubmitRefusal::OutputOfOthers(dependency.last));
         }
     }
@@ -180,10 +183,10 @@ pub(crate) fn limit_to_own(
         None
     };
     if let Some(ranges) = cancelled {
-        let named = ranges
+        let requested = ranges
             .iter()
             .flat_map(|(first, last)| state.open.range(*first..=*last));
-        let others = named.map(|(task, _)| task).filter(|task| !is_own(*task));
+        let others = requested.map(|(task, _)| task).filter(|task| !is_own(*task));
         for task in others.take(REFUSALS_NOTED_MAX) {
             let event = TaskEvent::CancelRefused(name.as_str().into());
             history.add(now, task, event);
@@ -236,7 +239,7 @@ mod tests {
         assert_eq!(own(&[(4, 8), (25, 25)], "carol"), ids(&[(4, 8), (25, 25)]));
         assert_eq!(own(&[(9, 20)], "dave"), ids(&[(10, 10)]));
         assert_eq!(own(&[(1, 2), (11, 19)], "carol"), []);
-        let of = |task| submitters.of(TaskId(task));
+        let submitter_of = |task| submitters.of(TaskId(task));
         assert_eq!(
             [of(2), of(3), of(9), of(10), of(11)],
             [None, Some("carol"), Some("carol"), Some("dave"), None]

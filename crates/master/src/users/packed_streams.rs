@@ -2,8 +2,8 @@
 //!
 //! An outcome carries up to 8 KiB of what its task has printed. When the streams of unsent outcomes
 //! exceed a limit, they are saved in one file, called a pack. A journal record then removes the
-//! streams from the outcomes and names the pack, so compactions, standbys and backups treat it like
-//! any other file. A watcher gets such an outcome after its pack is loaded.
+//! streams from the outcomes and refers to the pack, so compactions, standbys and backups treat it
+//! like any other file. The pack is loaded again before one of its outcomes is sent to a user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::{DurableState, Effect, MasterEvent};
 /// The tails of stdout and stderr, by task. Part of the store's format.
 type Pack = BTreeMap<TaskId, [Vec<u8>; 2]>;
 
-/// The streams in memory that no watcher has been sent.
+/// Tracks the in-memory streams of outcomes that have not been sent to any user.
 #[derive(Debug)]
 pub(crate) struct UnsentStreams {
     bytes_by_task: BTreeMap<TaskId, usize>,
@@ -62,8 +62,8 @@ impl UnsentStreams {
         }
     }
 
-    /// Stops counting an outcome's streams. After an outcome is sent, its watcher's window limits
-    /// the memory instead.
+    /// Stops counting an outcome's streams. Once an outcome is sent, the limit on unacknowledged
+    /// outcomes bounds its memory instead.
     pub fn remove(&mut self, task: TaskId) {
         self.bytes -= self.bytes_by_task.remove(&task).unwrap_or(0);
     }
@@ -80,7 +80,7 @@ impl UnsentStreams {
         }
     }
 
-    /// Saves a pack if enough streams wait.
+    /// Saves a pack if the unsent streams exceed `bytes_max`.
     pub fn pack(&mut self, now: Time, state: &DurableState, out: &mut Vec<Effect>) {
         if self.bytes <= self.bytes_max || !self.saving.is_empty() || now < self.paused_until {
             return;
@@ -135,15 +135,15 @@ impl UnsentStreams {
             .unwrap_or_default();
         for (outcome, awaited) in watchers.queued_mut() {
             if awaited.take_if(|awaited| *awaited == digest).is_some()
-                && let OutcomeKind::Ran { ran, .. } = &mut outcome.kind
+                && let OutcomeKind::Ran { ran: run_result, .. } = &mut outcome.kind
             {
-                let ran = Arc::make_mut(ran);
+                let run_result = Arc::make_mut(run_result);
                 if let Some(tails) = pack.get(&outcome.task) {
-                    [ran.stdout.tail, ran.stderr.tail] = tails.clone();
+                    [run_result.stdout.tail, run_result.stderr.tail] = tails.clone();
                 } else {
-                    (ran.stdout, ran.stderr) = Default::default();
-                    if let (Ok(()), Ok(name)) = (&ran.result, RelPath::new("standard output")) {
-                        ran.result = Err(Failure::OutputGone(outcome.task, name));
+                    (run_result.stdout, run_result.stderr) = Default::default();
+                    if let (Ok(()), Ok(name)) = (&run_result.result, RelPath::new("standard output")) {
+                        run_result.result = Err(Failure::OutputGone(outcome.task, name));
                     }
                 }
             }
@@ -152,8 +152,8 @@ impl UnsentStreams {
 }
 
 impl DurableState {
-    /// Drops the streams that a pack holds, and encodes the rest of their outcomes. A failure keeps
-    /// the last lines, for lists of tasks.
+    /// Removes the packed streams from their outcomes, and stores the outcomes in compact form. A
+    /// failed task keeps the end of its stderr, for task listings.
     pub(crate) fn strip_streams(&mut self, digest: Digest, tasks: &[TaskId]) {
         for task in tasks {
             self.add_reference(digest);
@@ -161,22 +161,23 @@ impl DurableState {
             let Some(mut outcome) = self.undelivered.remove(task) else {
                 continue;
             };
-            if let OutcomeKind::Ran { ran, .. } = &mut outcome.kind {
-                let ran = Arc::make_mut(ran);
-                let kept = if ran.result.is_ok() {
+            if let OutcomeKind::Ran { ran: run_result, .. } = &mut outcome.kind {
+                let run_result = Arc::make_mut(run_result);
+                let kept_bytes = if run_result.result.is_ok() {
                     0
                 } else {
                     ERROR_BYTES_KEPT
                 };
-                ran.stderr.tail =
-                    ran.stderr.tail[ran.stderr.tail.len().saturating_sub(kept)..].to_vec();
-                ran.stdout.tail = Vec::new();
+                run_result.stderr.tail =
+                    run_result.stderr.tail[run_result.stderr.tail.len().saturating_sub(kept_bytes)..].to_vec();
+                run_result.stdout.tail = Vec::new();
             }
             self.undelivered.insert_encoded(outcome);
         }
     }
 
-    /// Releases the pack of a task whose outcome is neither undelivered nor held by a key.
+    /// Drops a task's reference to its pack, unless its outcome is undelivered or kept for an
+    /// idempotency key.
     pub(crate) fn release_pack(&mut self, task: TaskId) {
         if let Some(digest) = self.packed_streams.get(&task).copied()
             && !self.undelivered.contains_key(&task)
@@ -200,19 +201,19 @@ impl DurableState {
 }
 
 fn tails(outcome: &Outcome) -> Option<[&[u8]; 2]> {
-    let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+    let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind else {
         return None;
     };
-    Some([&ran.stdout.tail, &ran.stderr.tail])
+    Some([&run_result.stdout.tail, &run_result.stderr.tail])
 }
 
-/// The kind and the schema with which a pack begins.
+/// The kind and schema bytes at the start of a pack.
 const PACK_FORMAT: (u8, u8) = (1, PLAIN);
 
 /// The size limit of a pack, chosen so that encoding or decoding takes a few milliseconds.
 const PACK_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of the standard error of a failed task that stay in memory.
+/// How many bytes of a failed task's stderr stay in memory.
 const ERROR_BYTES_KEPT: usize = 256;
 
 /// The delay before retrying after a pack could not be saved.

@@ -1,4 +1,4 @@
-//! Announces the name and owner of the master's project to foremen and users.
+//! The name and owner of the master's project, and how they are announced to foremen.
 
 use muster_proto::LinkId;
 use muster_proto::wire::ProjectInfo;
@@ -7,7 +7,6 @@ use muster_sched::send_after;
 use crate::Effect;
 use crate::journal::MasterJournal;
 
-/// A project with a name.
 #[derive(Debug)]
 pub(crate) struct ProjectIdentity {
     pub name: String,

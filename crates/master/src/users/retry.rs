@@ -25,8 +25,8 @@ pub(crate) struct FailedTaskTimers {
 }
 
 impl FailedTaskTimers {
-    /// Restarts the timers of the failed tasks in a journal. Tasks whose files are missing from the
-    /// store are dropped immediately, because an earlier release did not keep the files.
+    /// Restarts the timers at startup. Tasks whose files are missing from the store are dropped
+    /// immediately; older releases did not keep those files.
     pub fn of(now: Time, state: &DurableState, stored: &[FileRef]) -> FailedTaskTimers {
         let stored: BTreeSet<Digest> = stored.iter().map(|file| file.digest).collect();
         let is_kept = |digest| stored.contains(&digest) || state.site_outputs.contains_key(&digest);
@@ -54,8 +54,8 @@ impl FailedTaskTimers {
     /// Returns the time at which the next task is dropped.
     pub fn deadline(&self) -> Option<Deadline> {
         let first = self.due.front().map(|(at, _)| *at);
-        let now = (!self.incomplete.is_empty()).then_some(Time(0));
-        now.or(first).map(|at| Deadline {
+        let immediate = (!self.incomplete.is_empty()).then_some(Time(0));
+        immediate.or(first).map(|at| Deadline {
             at,
             why: "failed tasks are not kept any longer",
         })
@@ -89,39 +89,39 @@ impl FailedTaskTimers {
     }
 }
 
-/// The numbers under which failed tasks run again.
+/// The `(old, new)` task numbers for a retry request.
 #[derive(Debug, Default)]
 pub(crate) struct Retries {
-    /// The retries from an earlier request. A repeated request gets the same answer.
+    /// Tasks that an earlier request already retried. A repeated request gets the same answer.
     pub known: Vec<(TaskId, TaskId)>,
     /// The retries that must still be recorded.
     pub new: Vec<(TaskId, TaskId)>,
 }
 
-/// Numbers the retries of tasks and of their failed followers. A task that comes with a number was
-/// submitted again by the user.
+/// Assigns new numbers to `tasks` and to the failed tasks that depended on them. A task that is
+/// paired with a number was already resubmitted by the user under that number.
 pub(crate) fn number_retries(
     state: &DurableState,
     tasks: Vec<(TaskId, Option<TaskId>)>,
 ) -> Retries {
     let (mut retries, mut seen) = (Retries::default(), BTreeSet::new());
-    let mut next = state.numbering.last_used.0;
-    let followers = state.failed_followers(tasks.iter().map(|(task, _)| *task));
-    let followers = followers.into_iter().map(|task| (task, None));
-    for (task, submitted) in tasks.into_iter().chain(followers) {
+    let mut last_number = state.numbering.last_used.0;
+    let dependents = state.failed_followers(tasks.iter().map(|(task, _)| *task));
+    let dependents = dependents.into_iter().map(|task| (task, None));
+    for (task, submitted) in tasks.into_iter().chain(dependents) {
         let new = match (submitted, state.failed.retried_as(task)) {
             (Some(new), _) if state.numbering.is_issued(new) => new,
             (None, Some(known)) => {
                 retries.known.push((task, known));
                 continue;
             }
-            (None, None) if state.failed.contains(task) && next < TASK_NUMBER_MAX => {
-                TaskId(next + 1)
+            (None, None) if state.failed.contains(task) && last_number < TASK_NUMBER_MAX => {
+                TaskId(last_number + 1)
             }
             (Some(_) | None, _) => continue,
         };
         if seen.insert(task) {
-            next = next.max(new.0);
+            last_number = last_number.max(new.0);
             retries.new.push((task, new));
         }
     }
@@ -140,7 +140,7 @@ pub(crate) fn record_retried(
     out: &mut Vec<Effect>,
 ) {
     let first_new = journal.state().numbering.next_task();
-    // Read first: the record of the retry drops the checkpoints.
+    // Collect the checkpoints first, because recording the retry drops them.
     let saved = tasks
         .iter()
         .filter(|(task, new)| continued.contains(task) && *new >= first_new);

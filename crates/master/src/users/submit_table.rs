@@ -1,7 +1,8 @@
-//! The submits that a master knows: who has submitted which tasks together, and when.
+//! The submit table: records who submitted which tasks together, and when. A *row* is a task's
+//! position in its submit. A *run* is a range of consecutive tasks with consecutive rows.
 //!
 //! A client identifies its submit by a key in the template. A submit is kept while any of its tasks
-//! is open, undelivered or kept for a retry. Other submits are forgotten oldest first.
+//! is unfinished, undelivered or kept for a retry. Other submits are evicted oldest first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,18 +18,19 @@ use serde::{Deserialize, Serialize};
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect};
 
-/// What the tasks of one frame add to their submit. A part of the journal's format.
+/// The submit metadata that comes with one batch of tasks. This is part of the journal format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubmitPart {
-    /// The time in milliseconds since 1970.
+    /// The Unix time in milliseconds.
     pub at_ms: u64,
-    /// The client's note. Only set in a frame that starts or restarts the submit.
+    /// An opaque note from the client. Only set in a frame that starts or restarts the submit.
     pub begins: Option<Vec<u8>>,
     /// The rows of the tasks.
     pub rows: Vec<Rows>,
 }
 
-/// A submit with some of its tasks, as a compaction writes it. A part of the journal's format.
+/// A submit with one batch of its runs, as stored in a snapshot. This is part of the journal
+/// format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedSubmit {
     /// The invited person, or `None` for the project's owner.
@@ -41,19 +43,18 @@ pub struct SavedSubmit {
     pub sweep_bytes: usize,
 }
 
-/// The table of submits.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Submits {
     submits: BTreeMap<SubmitName, Submit>,
     /// The runs of consecutive tasks of all submits, keyed by each run's first task.
     runs: BTreeMap<TaskId, (SubmitName, RowRun)>,
-    /// An estimate of the table's memory.
+    /// The table's estimated memory use.
     bytes: usize,
     /// Old submits are forgotten when the table exceeds both this size and [`SUBMITS_BYTES_MAX`].
     sweep_bytes: usize,
 }
 
-/// A key, and the person who chose it.
+/// Identifies a submit by its key and its submitter.
 type SubmitName = (SubmitKey, Option<String>);
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -65,7 +66,7 @@ struct Submit {
     runs: BTreeSet<TaskId>,
 }
 
-/// Sends a user one of the user's own submits.
+/// Answers a user's query for one of their own submits.
 pub(crate) fn send_submit(
     journal: &MasterJournal,
     link: LinkId,
@@ -140,7 +141,7 @@ fn progress_of(state: &DurableState, owner: Option<&str>, name: &SubmitName) -> 
     progress
 }
 
-/// Says which submit a task belongs to.
+/// Describes the submit that `task` belongs to, for `muster explain`.
 pub(crate) fn explain_submit(
     now_ms: u64,
     state: &DurableState,
@@ -209,12 +210,12 @@ impl Submits {
         }
     }
 
-    /// Returns the table in parts that fit records.
+    /// Splits the table into snapshot records.
     pub fn save(&self) -> impl Iterator<Item = SavedSubmit> {
         self.submits.iter().flat_map(|(name, submit)| {
-            let mut firsts: Vec<TaskId> = submit.runs.iter().copied().step_by(BATCH_MAX).collect();
-            firsts.extend(submit.runs.is_empty().then_some(TaskId(0)));
-            firsts.into_iter().filter_map(|first| {
+            let mut batch_starts: Vec<TaskId> = submit.runs.iter().copied().step_by(BATCH_MAX).collect();
+            batch_starts.extend(submit.runs.is_empty().then_some(TaskId(0)));
+            batch_starts.into_iter().filter_map(|first| {
                 Some(SavedSubmit {
                     person: name.1.clone(),
                     record: self.record(name, (first, TaskId(u64::MAX)))?,
@@ -246,13 +247,13 @@ impl Submits {
         if part.begins.is_some() || !self.submits.contains_key(name) {
             self.begin(name, part.at_ms, part.begins.clone().unwrap_or_default());
         }
-        let next =
+        let default_rows =
             (part.rows.is_empty() && count > 0).then(|| (self.submits[name].next_row, count, 0));
         let rows = part
             .rows
             .iter()
             .map(|rows| (rows.row, u64::from(rows.count), rows.digest));
-        for (row, count, digest) in rows.chain(next) {
+        for (row, count, digest) in rows.chain(default_rows) {
             self.add_run(
                 name,
                 RowRun {
@@ -279,7 +280,7 @@ impl Submits {
         );
     }
 
-    /// Adds tasks that follow all others of a submit.
+    /// Appends a run to a submit, merging it into the last run if they are contiguous.
     fn add_run(&mut self, name: &SubmitName, run: RowRun) {
         let Some(submit) = self.submits.get_mut(name) else {
             return;
@@ -332,12 +333,12 @@ impl Submits {
         self.sweep_bytes = 2 * self.bytes;
     }
 
-    /// Returns the runs that have tasks of a range, in order.
+    /// Returns the runs that overlap `range`, in order.
     fn runs_in(&self, range: TaskRange) -> impl Iterator<Item = &(SubmitName, RowRun)> {
         let (first, last) = range;
-        let before = self.runs.range(..=first).next_back();
-        let before = before.filter(|(_, (_, run))| first <= run.range().1);
-        let from = before.map_or(first, |(from, _)| *from);
+        let containing_run = self.runs.range(..=first).next_back();
+        let containing_run = containing_run.filter(|(_, (_, run))| first <= run.range().1);
+        let from = containing_run.map_or(first, |(from, _)| *from);
         let runs = self.runs.range(from..).map(|(_, run)| run);
         runs.take_while(move |(_, run)| run.first <= last)
     }
@@ -364,9 +365,9 @@ impl Submits {
     }
 }
 
-/// The memory of a submit without its note and its runs.
+/// The estimated memory use of a submit, excluding its note and runs.
 const SUBMIT_BYTES: usize = 256;
-/// The memory of a run.
+/// The estimated memory use of a run.
 const RUN_BYTES: usize = 128;
 /// The maximum number of submits with open tasks in an overview.
 const OPEN_SHOWN_MAX: usize = 30;

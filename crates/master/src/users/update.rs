@@ -1,4 +1,5 @@
-//! Carries out requests to change, hold or release open tasks, a bounded number of tasks in each turn.
+//! Handles requests to change the options of unfinished tasks, or to hold or release them. A large
+//! request is applied in batches, one per tick.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -47,7 +48,7 @@ impl Updates {
         self.0.is_empty()
     }
 
-    /// Carries out a part of the oldest request, and replies if that was the last part.
+    /// Applies the oldest request to its next batch of tasks, and replies after the last batch.
     pub fn advance(
         &mut self,
         journal: &mut MasterJournal,
@@ -70,7 +71,8 @@ impl Updates {
     }
 }
 
-/// Gives open tasks the options of the `template` with which their keys were submitted again.
+/// Applies the options in `template` to unfinished tasks whose idempotency keys were submitted
+/// again.
 pub(crate) fn update_keyed(
     journal: &mut MasterJournal,
     attempts: &mut Attempts,
@@ -91,14 +93,15 @@ pub(crate) fn update_keyed(
     .apply(journal, attempts, tasks, out);
 }
 
-/// Returns the open tasks that wait for any end of the `selected` tasks or of their successors.
+/// Returns the tasks that would start however the `selected` tasks or their successors end, because
+/// they have an `Ended` dependency on them.
 fn find_followers(state: &DurableState, selected: &[(TaskId, TaskId)]) -> Vec<(TaskId, TaskId)> {
     let (mut affected, mut followers) = (
         TaskSet::from_iter(selected.iter().copied()),
         TaskSet::default(),
     );
-    for (task, open) in state.open.range(TaskId(1)..) {
-        for dependency in &open.body.dependencies {
+    for (task, open_task) in state.open.range(TaskId(1)..) {
+        for dependency in &open_task.body.dependencies {
             let range = (dependency.first, dependency.last);
             if affected.absent_in(range).into_iter().next() != Some(range) {
                 affected.insert(task);
@@ -136,10 +139,10 @@ impl Update {
         let mut by_template: BTreeMap<TemplateId, Vec<TaskId>> = BTreeMap::new();
         let mut toggled = TaskSet::default();
         for &task in tasks {
-            let Some(open) = journal.state().open.get(&task) else {
+            let Some(open_task) = journal.state().open.get(&task) else {
                 continue;
             };
-            by_template.entry(open.template).or_default().push(task);
+            by_template.entry(open_task.template).or_default().push(task);
             if self.request.hold == Some(!journal.state().held.contains(task)) {
                 toggled.insert(task);
             }
@@ -154,7 +157,7 @@ impl Update {
         }
         for (old, tasks) in by_template {
             self.reply.selected += tasks.len() as u64;
-            let before = Arc::clone(&journal.state().templates[&old].template);
+            let old_template = Arc::clone(&journal.state().templates[&old].template);
             let has_moved = self.move_tasks(journal, attempts, old, &tasks, out);
             for task in tasks
                 .into_iter()
@@ -162,7 +165,7 @@ impl Update {
             {
                 self.reply.changed += 1;
                 if has_moved {
-                    attempts.forget_options(journal.state(), task, &before);
+                    attempts.forget_options(journal.state(), task, &old_template);
                 }
                 if let Some(site) = attempts.follow_update(journal.state(), task)
                     && !self.reply.unreached.contains(&site)
@@ -174,7 +177,7 @@ impl Update {
         }
     }
 
-    /// Records the new template of tasks. Returns false if their options stay the same.
+    /// Moves tasks to a template with the changed options. Returns `false` if nothing changes.
     fn move_tasks(
         &mut self,
         journal: &mut MasterJournal,
@@ -184,31 +187,31 @@ impl Update {
         out: &mut Vec<Effect>,
     ) -> bool {
         let (state, changes) = (journal.state(), &self.request.changes);
-        let before = &*state.templates[&old].template;
+        let old_template = &*state.templates[&old].template;
         let mut changed = if self.request.is_resubmit {
-            changes.resubmit(before)
+            changes.resubmit(old_template)
         } else {
-            changes.update(before)
+            changes.update(old_template)
         };
-        if changed == *before {
+        if changed == *old_template {
             return false;
         }
         changed.submit = self.submit.or(changed.submit);
         if changed.submit.is_none() {
             changed.first_template.get_or_insert(old);
         }
-        let known = self
+        let existing = self
             .replacements
             .get(&old)
             .copied()
-            .filter(|known| state.templates.contains_key(known));
-        let template = known.unwrap_or_else(|| attempts.queues.variants.number_template(state));
+            .filter(|existing| state.templates.contains_key(existing));
+        let template = existing.unwrap_or_else(|| attempts.queues.variants.number_template(state));
         self.replacements.insert(old, template);
         attempts.queues.classes.place_like(template, old);
         let ranges = TaskSet::from_iter(tasks.iter().map(|task| (*task, *task)))
             .ranges()
             .collect();
-        let contents = known.is_none().then(|| Arc::new(changed));
+        let contents = existing.is_none().then(|| Arc::new(changed));
         journal.record_before_assignments(
             MasterEvent::Updated(MovedTasks {
                 template,

@@ -1,4 +1,5 @@
-//! Detects that all running tasks wait for their own subtasks, which then never get a slot.
+//! Detects a deadlock in which every running task waits for subtasks that it has submitted, so that
+//! no slot is left for the subtasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,11 +9,11 @@ use muster_proto::{LinkId, Span, TaskId, Time};
 use super::phases::PhaseView;
 use crate::users::delivery::Watchers;
 
-/// The tasks of this project from which commands have connected to the master.
+/// The running tasks that have connected to the master as clients.
 #[derive(Debug, Default)]
 pub(crate) struct CallingTasks {
     pub by_link: BTreeMap<LinkId, TaskId>,
-    /// When a task has last been submitted or has ended.
+    /// When a task was last submitted or finished.
     pub last_progress: Time,
 }
 
@@ -36,5 +37,6 @@ impl CallingTasks {
     }
 }
 
-/// How long without progress suggests a deadlock. Longer than it takes to report a subtask's start.
+/// How long there must be no progress before a deadlock is reported. Longer than it takes to report
+/// a subtask's start.
 const PATIENCE: Span = Span::secs(5);

@@ -1,5 +1,5 @@
-//! Tells pools which tasks are waiting for workers, and tells users why pools are not starting
-//! workers.
+//! Reports demand (the tasks that are waiting for workers) to pools, which start workers as batch
+//! jobs or over ssh. Also tells users why pools are not starting workers.
 
 use muster_proto::reason::{IdlePool, Note, NoteKind, Sentence};
 use muster_proto::{LinkId, TaskKey};
@@ -7,7 +7,8 @@ use muster_sched::{ChildRegistry, PoolTracker, Scheduler, send_now};
 
 use crate::Effect;
 
-/// Answers with all waiting tasks, or with no tasks if the site is drained.
+/// Answers a pool that can start `workers` more workers with the waiting tasks. A drained site gets
+/// an empty answer.
 pub(crate) fn answer_demand(
     pools: &mut PoolTracker,
     sched: &mut Scheduler,
@@ -20,8 +21,8 @@ pub(crate) fn answer_demand(
     let child = children.child_at(link);
     let site = child.and_then(|child| children.peer_of(child));
     let is_drained = site.is_some_and(|peer| drained.contains(&peer.site));
-    let room = if is_drained { 0 } else { workers };
-    pools.set_room(link, room);
+    let capacity = if is_drained { 0 } else { workers };
+    pools.set_room(link, capacity);
     if let Some(child) = child {
         sched.set_has_pool(child, pools.is_ready(link));
     }
@@ -51,7 +52,8 @@ pub(crate) fn announce_demand(
     }
 }
 
-/// Says why pools start no workers for the tasks that no present worker can take.
+/// Returns notes on why no workers are being started for the tasks that no connected worker can
+/// run.
 pub(crate) fn pool_notes(pools: &PoolTracker, sched: &Scheduler) -> Vec<Sentence<Note>> {
     let excess = sched.excessive_request().map(|request| {
         Sentence::from(NoteKind::ProjectHasTooFew {
@@ -70,7 +72,7 @@ pub(crate) fn pool_notes(pools: &PoolTracker, sched: &Scheduler) -> Vec<Sentence
     notes.map(|note| note.note.clone()).chain(excess).collect()
 }
 
-/// Says why pools start no worker for a task that waits.
+/// Returns the reasons why pools start no worker for the waiting task `key`.
 pub(crate) fn pool_notes_of(pools: &PoolTracker, sched: &Scheduler, key: TaskKey) -> Vec<String> {
     let kind = sched.kind_of_waiting(key);
     let notes = pools
@@ -82,8 +84,8 @@ pub(crate) fn pool_notes_of(pools: &PoolTracker, sched: &Scheduler, key: TaskKey
 
 /// Returns the pools that start no workers for any task, each with its site.
 pub(crate) fn idle_pools(pools: &PoolTracker) -> impl Iterator<Item = (String, IdlePool)> {
-    let general = pools.notes().iter().filter(|note| note.tasks.is_none());
-    general.filter_map(|note| {
+    let general_notes = pools.notes().iter().filter(|note| note.tasks.is_none());
+    general_notes.filter_map(|note| {
         let NoteKind::PoolsIdle { site, pools } = &note.note.typed()?.kind else {
             return None;
         };

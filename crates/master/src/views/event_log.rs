@@ -1,4 +1,4 @@
-//! Tells the event log what the journal does not record: starts, slots and pools.
+//! Writes to the event log what the journal does not record: task starts, worker slots and pools.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,12 +42,12 @@ impl LoggedSlots {
                 ),
                 None => (0, Vec::new()),
             };
-            let before = if workers.is_empty() {
+            let previous = if workers.is_empty() {
                 self.logged.remove(&child)
             } else {
                 self.logged.insert(child, workers.clone())
             };
-            if before.unwrap_or_default() != workers {
+            if previous.unwrap_or_default() != workers {
                 let peer = peer.clone();
                 journal.log(
                     LogEvent::Slots {
@@ -62,7 +62,8 @@ impl LoggedSlots {
     }
 }
 
-/// Groups workers without regard to their disks, whose free space differs between equal workers.
+/// Groups workers by cores, memory and GPUs. Disk is ignored, because free space varies between
+/// otherwise identical workers.
 fn group_by_size(shapes: &[(Resources, u32)]) -> Vec<LoggedWorkers> {
     let mut counts = BTreeMap::new();
     for (shape, count) in shapes {
@@ -80,7 +81,7 @@ fn group_by_size(shapes: &[(Resources, u32)]) -> Vec<LoggedWorkers> {
     counts.into_iter().map(to_logged).collect()
 }
 
-/// Tells the log that tasks are handed to a child.
+/// Logs that `tasks` were assigned to `child`.
 pub(crate) fn log_started(
     journal: &MasterJournal,
     children: &ChildRegistry,

@@ -30,7 +30,7 @@ pub(crate) struct Explainer<'a> {
 }
 
 impl Explainer<'_> {
-    /// Lists a task's events and its present state.
+    /// Returns a task's recent events and its current state.
     pub fn explain_task(&self, now: Time, task: TaskId) -> ExplainReply {
         let entries: Vec<&HistoryEntry> = self.leases.history.of(task).collect();
         let skipped = entries
@@ -61,7 +61,7 @@ impl Explainer<'_> {
         }
     }
 
-    /// Says what the checkpoint of an open task holds.
+    /// Describes an unfinished task's checkpoint, if it has one.
     fn explain_checkpoint(&self, task: TaskId) -> Option<Explanation> {
         let saved = self.state.open.get(&task)?.body.checkpoint()?;
         Some(Explanation::Checkpoint {
@@ -74,8 +74,8 @@ impl Explainer<'_> {
     /// Describes a task's allocation, if it differs from the submitted request.
     fn explain_allocation(&self, task: TaskId) -> Option<Explanation> {
         let submitted = self.state.open.get(&task)?.template;
-        let own = self.leases.tasks().variant_of(task);
-        let variant = own.unwrap_or_else(|| self.queues.variants.first(submitted));
+        let task_variant = self.leases.tasks().variant_of(task);
+        let variant = task_variant.unwrap_or_else(|| self.queues.variants.first(submitted));
         let variant = self.queues.variants.get(variant)?;
         let (submitted, _) = self.state.described(task)?;
         if variant.time_need.is_some() && variant.resources == submitted.resources {
@@ -83,11 +83,11 @@ impl Explainer<'_> {
         }
         Some(Explanation::Allocation {
             resources: variant.resources,
-            is_raised: own.is_some(),
+            is_raised: task_variant.is_some(),
         })
     }
 
-    /// Says how many tasks need a file, and where it stays.
+    /// Describes how many references a file has and who keeps it.
     pub fn explain_file(&self, digest: Digest) -> Explanation {
         Explanation::FileAtMaster {
             references: self.state.reference_count(digest).into(),
@@ -111,7 +111,7 @@ impl Explainer<'_> {
         Explanation::State { task, state }
     }
 
-    /// Returns where a task is, or why it waits (M14).
+    /// Returns where a task is running, or the reason why it is waiting (guarantee M14).
     pub fn current_state(&self, now: Time, task: TaskId) -> CurrentState {
         if let Some(outcome) = self.state.undelivered.get(&task) {
             return CurrentState::Undelivered(TaskEnd::of(&outcome));
@@ -140,8 +140,8 @@ impl Explainer<'_> {
                     && !self.state.is_dependent(task)
                     && let [first, ..] = unwritten(self.state, task, &result.ran)
                 {
-                    let why = self.leases.writes.obstacle(task, &first.place.site);
-                    return CurrentState::Storing(first.place.clone(), why);
+                    let failure = self.leases.writes.obstacle(task, &first.place.site);
+                    return CurrentState::Storing(first.place.clone(), failure);
                 }
                 match self.state.awaited_task(task) {
                     Some(predecessor) => CurrentState::Unconfirmed { child, predecessor },
@@ -166,7 +166,7 @@ impl Explainer<'_> {
         }
     }
 
-    /// Returns why the master keeps a task from the scheduler, if it does.
+    /// Returns why a task is not in the scheduler's queue, or `None` if nothing holds it back.
     fn cause_outside_queue(&self, now: Time, task: TaskId) -> Option<WaitCause> {
         if self.state.held.contains(task) {
             return Some(WaitCause::Held);
@@ -199,12 +199,12 @@ impl Explainer<'_> {
             .then_some(WaitCause::HeldBack)
     }
 
-    /// Returns why the scheduler does not place a task, with what the task asks for.
+    /// Returns why the scheduler does not place a queued task.
     fn cause_in_queue(&self, now: Time, task: TaskId) -> Option<WaitCause> {
         let (template, _) = self.state.described(task)?;
         let is_call = matches!(template.command, Command::Call(_));
         let total = self.leases.sched.project_resources();
-        let (of_project, of_worker) = template.counted.split_by(total);
+        let (project_needs, worker_needs) = template.counted.split_by(total);
         let reason = self.leases.sched.explain_wait(self.state.key(task))?;
         if let Some(job) = self
             .queues
@@ -229,13 +229,13 @@ impl Explainer<'_> {
                 request: template.resources,
                 nearest,
             },
-            WaitReason::NoCountedResources => WaitCause::NoCountedResources { needed: of_worker },
+            WaitReason::NoCountedResources => WaitCause::NoCountedResources { needed: worker_needs },
             WaitReason::ProjectHasTooFew => WaitCause::ProjectHasTooFew {
-                needed: of_project,
+                needed: project_needs,
                 total: total.clone(),
             },
             WaitReason::ProjectResourcesInUse => WaitCause::ProjectResourcesInUse {
-                needed: of_project,
+                needed: project_needs,
                 used: self.leases.sched.used_project_resources().clone(),
                 total: total.clone(),
             },
@@ -263,5 +263,5 @@ impl Explainer<'_> {
     }
 }
 
-/// The number of lines in a task's explanation that are reserved for anything but events.
+/// The number of lines in an explanation that are reserved for entries other than events.
 const OTHER_LINES_MAX: usize = 7;

@@ -6,13 +6,12 @@ use muster_proto::limits::HISTORY_MAX;
 use muster_proto::{TaskId, Time, reason};
 use muster_sched::ChildId;
 
-/// The last events of all tasks, at most `limits::HISTORY_MAX`, oldest first.
+/// A ring buffer of the last `limits::HISTORY_MAX` events across all tasks, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct TaskHistory {
     entries: VecDeque<HistoryEntry>,
 }
 
-/// An event of a task, with its time.
 #[derive(Clone, Debug)]
 pub(crate) struct HistoryEntry {
     pub at: Time,
@@ -20,7 +19,7 @@ pub(crate) struct HistoryEntry {
     pub event: TaskEvent,
 }
 
-/// An event of a task, with the master's number for its child.
+/// A task event in which workers and foremen are identified by `ChildId`.
 pub(crate) type TaskEvent = reason::TaskEvent<ChildId>;
 
 impl TaskHistory {
@@ -32,7 +31,7 @@ impl TaskHistory {
         self.entries.push_back(HistoryEntry { at, task, event });
     }
 
-    /// The events of one task, oldest first. Costs O(events kept).
+    /// Returns one task's events, oldest first. Scans the whole buffer.
     pub fn of(&self, task: TaskId) -> impl Iterator<Item = &HistoryEntry> {
         self.entries.iter().filter(move |entry| entry.task == task)
     }

@@ -1,4 +1,5 @@
-//! Answers the read-only queries that the event log cannot answer.
+//! Answers `Inspect` queries from the master's own state: the overview, and task lists by phase or
+//! queue. Queries about the past go to the event log as a `LogQuestion`.
 
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
@@ -27,7 +28,7 @@ pub enum LogQuestion {
     Events(LogPosition),
 }
 
-/// Returns the status with the submits, and why the first task of each queue waits.
+/// Returns the status, the progress of submits, and the reason why each queue is waiting.
 pub(crate) fn overview(now: Time, status: &StatusView<'_>, explainer: &Explainer<'_>) -> Overview {
     Overview {
         at_ms: status.wall.ms_at(now),
@@ -37,16 +38,17 @@ pub(crate) fn overview(now: Time, status: &StatusView<'_>, explainer: &Explainer
     }
 }
 
-/// Returns the first queues, followed by later queues that are blocked, because a task that fits no
-/// worker is often served last. Costs O(children + queues) per queue, whatever its length.
+/// Returns the first few queues and any later queues that are blocked. The latter are included
+/// because a task that fits no worker is often near the end. Costs O(children + queues) per queue,
+/// regardless of its length.
 fn waiting_queues(now: Time, explainer: &Explainer<'_>) -> Vec<WaitingQueue> {
     let sched = &explainer.leases.sched;
     let queues = sched.queues().take(QUEUES_EXAMINED_MAX).enumerate();
-    let listed = queues.filter_map(|(place, queue)| {
+    let listed = queues.filter_map(|(index, queue)| {
         let is_blocked = sched
             .explain_wait(queue.first)
             .is_some_and(|reason| reason.is_blocking());
-        (is_blocked || place < FIRST_QUEUES_MAX).then(|| WaitingQueue {
+        (is_blocked || index < FIRST_QUEUES_MAX).then(|| WaitingQueue {
             tasks: queue.count.into(),
             last: queue.last.task,
             reason: explainer.explain_state(now, queue.first.task).into(),
@@ -60,7 +62,7 @@ fn waiting_queues(now: Time, explainer: &Explainer<'_>) -> Vec<WaitingQueue> {
         .collect()
 }
 
-/// Returns the held tasks as one queue.
+/// Presents the tasks that are on hold as one queue.
 fn held_queue(now: Time, explainer: &Explainer<'_>) -> Option<WaitingQueue> {
     let held = &explainer.queues.held;
     Some(WaitingQueue {
@@ -74,7 +76,7 @@ fn held_queue(now: Time, explainer: &Explainer<'_>) -> Option<WaitingQueue> {
     })
 }
 
-/// Returns the first tasks of a range that wait in the queue of `other`.
+/// Returns up to `LISTED_MAX` tasks in `range` that are in the same queue as `other`.
 pub(crate) fn records_queued_with(
     view: PhaseView<'_>,
     range: TaskRange,
@@ -89,10 +91,10 @@ pub(crate) fn records_queued_with(
     open_records(view, open.filter(is_queued))
 }
 
-/// Returns the first tasks of a range that may be in a phase. Successful tasks are not listed
-/// here: only the event log has them.
+/// Returns up to `LISTED_MAX` tasks in `range` that may be in `phase`. Returns none for `Done`,
+/// because only the event log has successful tasks.
 pub(crate) fn records_in(view: PhaseView<'_>, range: TaskRange, phase: Phase) -> Vec<TaskRecord> {
-    let (known, state) = match phase {
+    let (known_state, state) = match phase {
         Phase::Done => return Vec::new(),
         Phase::Failed => (KnownState::Failed, TaskState::Failed),
         Phase::Cancelled => (KnownState::Cancelled, TaskState::Cancelled),
@@ -100,7 +102,7 @@ pub(crate) fn records_in(view: PhaseView<'_>, range: TaskRange, phase: Phase) ->
             return open_records(view, view.open_candidates(range, phase));
         }
     };
-    let tasks = view.state.unsuccessful_in(range, known).take(LISTED_MAX);
+    let tasks = view.state.unsuccessful_in(range, known_state).take(LISTED_MAX);
     let records = tasks.map(|task| TaskRecord {
         state,
         ..view.state.ended_record(task)
@@ -117,6 +119,6 @@ fn open_records(view: PhaseView<'_>, tasks: impl Iterator<Item = TaskId>) -> Vec
 const QUEUES_MAX: usize = 32;
 /// How many of the first queues an overview lists even if they are not blocked.
 const FIRST_QUEUES_MAX: usize = 8;
-/// The maximum number of queues that are checked for being blocked. Views poll every second, and
-/// every task may have its own queue.
+/// The maximum number of queues that are checked for being blocked. This bounds the cost, because
+/// clients poll every second and every task may have its own queue.
 const QUEUES_EXAMINED_MAX: usize = 512;

@@ -14,20 +14,20 @@ use crate::chains::dependents::Dependents;
 use crate::views::phases::PhaseView;
 use crate::views::status::count_tasks;
 
-/// The reports of the children, and the run time since the last sample.
+/// The children's latest activity reports, and the load sample that is being collected.
 #[derive(Debug, Default)]
 pub(crate) struct ProjectActivity {
     table: ActivityTable,
     debounce: Debounce,
-    /// The submitted, ended and leased tasks at the end of the last turn.
+    /// The numbers of submitted, finished and leased tasks at the last tick.
     counts: (u64, u64, u64),
-    /// The running tasks of each site since `measured_at`.
+    /// The number of tasks running at each site since `measured_at`.
     running: BTreeMap<String, u64>,
     measured_at: Time,
-    /// The sample that is being collected, its beginning, and the time at which it ends.
+    /// The current sample, with its start and end times.
     sample: Option<(LoadSample, Time, Time)>,
     logged: PhaseCounts,
-    /// The time since which the project has open tasks.
+    /// Since when the project has had unfinished tasks.
     busy_since: Option<Time>,
 }
 
@@ -49,8 +49,8 @@ impl ProjectActivity {
         self.debounce.note_change(now);
     }
 
-    /// Measures the load at the end of a turn, if it has changed. Returns a finished sample to log.
-    /// Samples are contiguous while tasks run, and an idle project logs no samples.
+    /// Updates the current sample if the load has changed, and returns it once it is complete.
+    /// Samples are contiguous while tasks run, and an idle project produces none.
     pub fn sample_load(
         &mut self,
         now: Time,
@@ -70,7 +70,7 @@ impl ProjectActivity {
         }
         let has_open_tasks = !state.open.is_empty();
         self.measure(now, has_open_tasks);
-        let complete = self.sample.take_if(|sample| is_complete(sample));
+        let finished_sample = self.sample.take_if(|sample| is_complete(sample));
         let view = PhaseView {
             state,
             leases,
@@ -78,7 +78,7 @@ impl ProjectActivity {
             activity: Some(&self.table),
         };
         let sites = view.site_activities();
-        let sample = complete.map(|(sample, begin, _)| LoadSample {
+        let sample = finished_sample.map(|(sample, begin, _)| LoadSample {
             at_ms: wall.ms_at(now),
             span_ms: now.since(begin).0 / 1_000,
             phases: view.count_phases(&sites),
@@ -103,8 +103,8 @@ impl ProjectActivity {
     /// Adds the run time up to `now` to the current sample, starting a sample if necessary.
     fn measure(&mut self, now: Time, has_open_tasks: bool) {
         self.busy_since = has_open_tasks.then(|| self.busy_since.unwrap_or(now));
-        let busy = now.since(self.busy_since.unwrap_or(now));
-        let interval = Span(busy.0 / SAMPLES_PER_BUSY_TIME).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        let busy_time = now.since(self.busy_since.unwrap_or(now));
+        let interval = Span(busy_time.0 / SAMPLES_PER_BUSY_TIME).clamp(INTERVAL_MIN, INTERVAL_MAX);
         let (sample, begin, end) =
             (self.sample).get_or_insert_with(|| (LoadSample::default(), now, now + interval));
         *end = (*end).min(*begin + interval);

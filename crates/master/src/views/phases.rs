@@ -1,4 +1,5 @@
-//! Counts and selects tasks by phase.
+//! Counts and selects tasks by phase, the state that users see (queued, staging, running and so
+//! on). For a leased task, the phase comes from the children's activity reports.
 
 use muster_proto::TaskId;
 use muster_proto::phase::{Phase, PhaseCounts};
@@ -18,7 +19,7 @@ pub(crate) struct PhaseView<'a> {
     pub state: &'a DurableState,
     pub leases: &'a Leases,
     pub dependents: &'a Dependents,
-    /// The reports of the children, if they are kept.
+    /// The children's activity reports, if they are tracked.
     pub activity: Option<&'a ActivityTable>,
 }
 
@@ -38,7 +39,7 @@ impl PhaseView<'_> {
         Some(Box::new(ActivitySummary { phases, sites }))
     }
 
-    /// Returns the sites with this master's loads.
+    /// Returns each site's activity, counting only this master's tasks.
     pub(crate) fn site_activities(&self) -> Vec<SiteActivity> {
         let Some(activity) = self.activity else {
             return Vec::new();
@@ -64,10 +65,10 @@ impl PhaseView<'_> {
     pub(crate) fn count_phases(&self, sites: &[SiteActivity]) -> PhaseCounts {
         // Cap the reported load at the tasks handed out, so that speculative copies and stale
         // reports do not reduce the count of queued tasks.
-        let given = self.leases.sched.counts().leased
+        let assigned_count = self.leases.sched.counts().leased
             + self.leases.arrivals.count()
             + self.leases.ahead.len() as u64;
-        let active = Load::of_sites(sites).to_phases(given, 0);
+        let active = Load::of_sites(sites).to_phases(assigned_count, 0);
         let load = Load {
             running: active.running,
             staging: active.staging,
@@ -85,8 +86,8 @@ impl PhaseView<'_> {
         }
     }
 
-    /// Returns the phase of an open task as far as the master knows it. A leased task counts as
-    /// queued until its worker says more.
+    /// Returns an unfinished task's phase as far as the master knows it. A leased task counts as
+    /// queued if its child reports activity, because only the worker knows whether it has started.
     pub(crate) fn open_phase(&self, task: TaskId) -> Phase {
         match self.leases.tasks().stage_of(task) {
             Some(TaskStage::Arriving { .. }) => Phase::Staging,
@@ -107,18 +108,18 @@ impl PhaseView<'_> {
         }
     }
 
-    /// Returns the open tasks of a range that may be in `phase`. For the phases that only workers
-    /// know, this includes every task that a child holds.
+    /// Returns the unfinished tasks in `range` that may be in `phase`. For the phases that only
+    /// workers know, this includes every task that a child holds.
     pub(crate) fn open_candidates(
         &self,
         range: TaskRange,
         phase: Phase,
     ) -> impl Iterator<Item = TaskId> {
         let (first, last) = range;
-        let is_of_children = [Phase::Staging, Phase::Running, Phase::Unreachable].contains(&phase);
+        let is_worker_phase = [Phase::Staging, Phase::Running, Phase::Unreachable].contains(&phase);
         let open = self.state.open.range(first..=last).map(|(task, _)| task);
         open.filter(move |task| {
-            if is_of_children {
+            if is_worker_phase {
                 self.leases.tasks().holder_of(*task).is_some()
             } else {
                 self.open_phase(*task) == phase
@@ -128,7 +129,8 @@ impl PhaseView<'_> {
 }
 
 impl DurableState {
-    /// Counts the failed, the cancelled and the forgotten tasks of a range.
+    /// Counts the tasks in `range` that failed, were cancelled, or whose final state is no longer
+    /// known.
     pub(crate) fn count_unsuccessful(&self, range: TaskRange) -> PhaseCounts {
         let length = |(first, last): TaskRange| last.0 - first.0 + 1;
         let mut counts = PhaseCounts::default();
@@ -148,7 +150,7 @@ impl DurableState {
         counts
     }
 
-    /// Returns the tasks of a range that have failed, or that were cancelled.
+    /// Returns the unsuccessful tasks in `range` whose final state is `state`.
     pub(crate) fn unsuccessful_in(
         &self,
         range: TaskRange,
@@ -156,7 +158,7 @@ impl DurableState {
     ) -> impl Iterator<Item = TaskId> {
         let parts = self.unsuccessful.parts_of(range);
         parts
-            .filter(move |(_, found)| *found == state)
+            .filter(move |(_, part_state)| *part_state == state)
             .flat_map(|(part, _)| tasks_of(part))
     }
 }

@@ -39,25 +39,27 @@ pub(crate) struct StatusView<'a> {
 }
 
 impl StatusView<'_> {
-    /// Turns an answer into a frame: adds this master's status to that of the sites.
+    /// Converts an answer to a frame. For a status query, combines the master's status with the
+    /// sites' replies.
     pub fn complete_answer(&self, now: Time, answer: UserAnswer) -> Frame {
         match answer {
-            UserAnswer::Status(below) => self.status(now, below, |_| true).into(),
+            UserAnswer::Status(site_replies) => self.status(now, site_replies, |_| true).into(),
             UserAnswer::Complete(frame) => frame,
         }
     }
 
-    /// Returns the status, with the links to the children whose role `is_listed`.
+    /// Builds the status reply. It lists only the children whose role satisfies `is_listed`.
     pub fn status(
         &self,
         now: Time,
-        below: SiteReplies,
+        site_replies: SiteReplies,
         is_listed: fn(Role) -> bool,
     ) -> StatusReply {
         let PhaseView { state, leases, .. } = self.phases;
         let losses = leases.counts().losses();
         let pool_notes = pool_notes(self.pools, &leases.sched);
-        // Clients recognise obstacles by a note's type, which a pool of another release may omit.
+        // List untyped pool notes separately. Clients recognise a pool's problem by the note's
+        // type, which a pool from another release may omit.
         let untyped = pool_notes.iter().filter(|note| note.typed().is_none());
         let untyped = untyped.map(Sentence::to_sent_text).collect();
         let activity = self.phases.activity_summary();
@@ -83,7 +85,7 @@ impl StatusView<'_> {
             .chain(full_disk_note(&leases.arrivals))
             .map(Sentence::from)
             .chain(pool_notes)
-            .chain(below.notes)
+            .chain(site_replies.notes)
             .collect();
         StatusReply {
             standby: None,
@@ -102,9 +104,9 @@ impl StatusView<'_> {
             pool_notes: untyped,
             idle_pools: idle_pools(self.pools).collect(),
             cache: Box::default(),
-            sites: below.sites,
+            sites: site_replies.sites,
             owner: self.owner.map(Box::from),
-            certificates_left: below.certificates_left,
+            certificates_left: site_replies.certificates_left,
             protection: leases.children.protection().into(),
             failed: state.count_kept_failures(),
             master: state.master,
@@ -113,7 +115,7 @@ impl StatusView<'_> {
         .cut()
     }
 
-    /// Returns the problems of tasks, and of the master's own workers and pools.
+    /// Returns notes on problems with tasks, and with the master's own workers and pools.
     fn task_notes(&self, now: Time) -> Vec<NoteKind> {
         let mut notes = overlap_notes(self.phases.state);
         notes.extend(
@@ -131,7 +133,7 @@ impl StatusView<'_> {
         notes
     }
 
-    /// Says for each site how long it could continue without the master.
+    /// Returns how long each site could keep working without the master.
     fn reserves(&self, activity: Option<&ActivitySummary>) -> Vec<ReserveStatus> {
         let PhaseView { state, leases, .. } = self.phases;
         let mut reserves = leases.reserves.statuses(state, &leases.sched);
@@ -148,11 +150,12 @@ impl StatusView<'_> {
         reserves
     }
 
-    /// Returns the people who have tasks or have had any. People with open tasks come first.
+    /// Returns the usage of each past or current submitter. Those with unfinished tasks come first.
     fn people(&self) -> Vec<PersonUsage> {
         let ledger = ledger_times(self.phases.state);
         let mut people: BTreeMap<&str, PersonUsage> = BTreeMap::new();
-        // The event log also has the tasks that ran under releases without a ledger.
+        // Take the larger of the two totals, because only the event log covers tasks that ran under
+        // releases without a ledger.
         for (name, time) in ledger.iter().chain(self.core_times.iter()) {
             let person = people.entry(name).or_default();
             person.core_time = person.core_time.max(time);
@@ -201,7 +204,8 @@ pub(crate) fn count_tasks(state: &DurableState, leases: &Leases) -> TaskCounts {
     }
 }
 
-/// The link to the child that has a task.
+/// Returns the link to the child that runs `task`, or the reason why its live output is
+/// unavailable.
 pub(crate) fn link_to_task(
     state: &DurableState,
     leases: &Leases,
@@ -224,7 +228,7 @@ pub(crate) fn link_to_task(
     }
 }
 
-/// Says that results wait for space on the disk, if any do.
+/// Returns a note if results are waiting for disk space.
 fn full_disk_note(arrivals: &Arrivals) -> Option<NoteKind> {
     arrivals
         .fetches
@@ -232,7 +236,8 @@ fn full_disk_note(arrivals: &Arrivals) -> Option<NoteKind> {
         .then_some(NoteKind::MasterDiskFull)
 }
 
-/// Lists the tasks whose files may be corrupt, with few enough in each note to fit a line.
+/// Returns notes that list the tasks whose files may be corrupt because two attempts overlapped.
+/// The list is split so that each note fits on a line.
 fn overlap_notes(state: &DurableState) -> Vec<NoteKind> {
     let tasks = Vec::from_iter(state.overlapped.iter().copied());
     tasks

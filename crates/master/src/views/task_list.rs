@@ -1,8 +1,8 @@
-//! Lists tasks for users, and tells the event log what happens to them.
+//! Builds task lists for users, and defines the master's interface to the event log.
 //!
-//! Open tasks come from the master's state, and finished tasks come from the driver's event log. If
-//! the log has dropped an unsuccessful or undelivered task, the state supplies the details that it
-//! still has.
+//! Open (unfinished) tasks come from the master's state, and finished tasks come from the event
+//! log, which the driver keeps. If the log has dropped an unsuccessful or undelivered task, the
+//! state supplies the details that it still has.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ use crate::attempts::live_tasks::{LiveTask, TaskStage};
 use crate::views::phases::PhaseView;
 use crate::{DurableState, Effect, LogQuestion, MasterEvent, OpenTask};
 
-/// A request of a master to its event log.
+/// A request from the master to its event log.
 #[derive(Debug)]
 pub enum LogRequest {
     /// Add an event.
     Add(LogEntry),
     /// Find the ended tasks from `first` to `last`, and return them together with the open ones.
     List {
-        /// The user who asks.
+        /// The link to reply on.
         link: LinkId,
         /// The start of the range.
         first: TaskId,
@@ -40,9 +40,9 @@ pub enum LogRequest {
         /// The unsuccessful and undelivered tasks in the range, in case the log lacks them.
         ended: Vec<TaskRecord>,
     },
-    /// Answer the question of a view.
+    /// Answer an `Inspect` query.
     Answer {
-        /// The user who asks.
+        /// The link to reply on.
         link: LinkId,
         /// The request number, which the reply repeats.
         ask: u64,
@@ -56,7 +56,6 @@ pub enum LogRequest {
 pub struct LogEntry {
     /// The journal record that the event belongs to.
     pub lsn: Lsn,
-    /// What happened.
     pub event: LogEvent,
     /// Whether the event happened before this process started.
     pub is_replayed: bool,
@@ -87,9 +86,9 @@ pub enum LogEvent {
     Sampled(LoadSample),
     /// Tasks have their outcomes.
     Ended(Vec<TaskWithOutcome>),
-    /// Failed tasks run again under these numbers.
+    /// Failed tasks are retried, given as `(old, new)` task numbers.
     Retried(Vec<(TaskId, TaskId)>),
-    /// The files of a successful in-place task may be corrupt.
+    /// A successful task's files may be corrupt, because two attempts ran in its directory at once.
     Overlapped(TaskId),
     /// A person's total core time in the ledger.
     CoreTimeUsed(String, muster_proto::Span),
@@ -104,26 +103,23 @@ pub enum LogEvent {
     },
     /// An attempt has ended, and the task will run again.
     Repeated {
-        /// The task that runs again.
         task: TaskId,
         /// A one-word reason, such as `failed` or `interrupted`.
         cause: &'static str,
     },
 }
 
-/// The reply of the event log to a user.
+/// The event log's reply to a user.
 #[derive(Debug)]
 pub struct LogReply {
-    /// The user who asked.
+    /// The link to send the reply on.
     pub link: LinkId,
-    /// The frame to send.
     pub frame: Frame,
 }
 
-/// A task with its outcome.
+/// A finished task, with the details that the event log records.
 #[derive(Clone, Debug)]
 pub struct TaskWithOutcome {
-    /// How the task ended.
     pub outcome: Outcome,
     /// The command line.
     pub argv: Argv,
@@ -146,13 +142,13 @@ impl TaskWithOutcome {
             open.body.submitted_files().cloned().collect()
         };
         let template = &state.templates.get(&open.template)?.template;
-        let ran = if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
-            Some(&**ran)
+        let run_result = if let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind {
+            Some(&**run_result)
         } else {
             None
         };
         Some(TaskWithOutcome {
-            work: TaskWork::of(template, &open.body, ran),
+            work: TaskWork::of(template, &open.body, run_result),
             outcome: outcome.clone(),
             argv: state.argv(open),
             template: Arc::clone(template),
@@ -170,10 +166,10 @@ impl TaskWithOutcome {
         record.batch_job.clone_from(&self.template.batch_job);
         record.cores_milli = self.template.resources.cores_milli;
         record.fast_abort_percent = self.template.policy.fast_abort_percent;
-        if let OutcomeKind::Ran { ran, .. } = &self.outcome.kind {
-            record.cores_milli = used_cores_milli(&self.template, ran);
+        if let OutcomeKind::Ran { ran: run_result, .. } = &self.outcome.kind {
+            record.cores_milli = used_cores_milli(&self.template, run_result);
             record.input_bytes = bytes_of(self.template.files()).saturating_add(self.input_bytes);
-            record.output_bytes = ran
+            record.output_bytes = run_result
                 .files()
                 .map(|file| file.bytes)
                 .fold(0, u64::saturating_add);
@@ -187,10 +183,10 @@ impl TaskWithOutcome {
     }
 }
 
-fn used_cores_milli(template: &Template, ran: &muster_proto::outcome::RunResult) -> u32 {
-    match ran.measured.cores_milli {
+fn used_cores_milli(template: &Template, run_result: &muster_proto::outcome::RunResult) -> u32 {
+    match run_result.measured.cores_milli {
         0 => template.resources.cores_milli,
-        before_update => before_update,
+        measured_cores => measured_cores,
     }
 }
 
@@ -204,17 +200,18 @@ impl LogEntry {
             outcome, template, ..
         } in tasks
         {
-            if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
+            if let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind {
                 sums.add(
                     template.submitter.as_deref(),
-                    used_cores_milli(template, ran),
-                    ran.measured.wall,
+                    used_cores_milli(template, run_result),
+                    run_result.measured.wall,
                 );
             }
         }
     }
 
-    /// Returns the log entry for `event`, the record `lsn`, which has not been applied to `state` yet.
+    /// Returns the log entry for the journal record `event`, if it has one. Call this before
+    /// applying the event to `state`.
     pub(crate) fn of(state: &DurableState, lsn: Lsn, event: &MasterEvent) -> Option<LogEntry> {
         let event = match event {
             MasterEvent::Submitted(submitted) => LogEvent::Submitted {
@@ -275,7 +272,7 @@ impl LogEntry {
 }
 
 impl DurableState {
-    /// The description of an open task's batch job.
+    /// Returns the description of an open task's batch job, if the task is one.
     pub(crate) fn batch_job(&self, task: TaskId) -> Option<&str> {
         self.templates
             .get(&self.open.get(&task)?.template)?
@@ -284,10 +281,10 @@ impl DurableState {
             .as_deref()
     }
 
-    /// Returns the record of a task that is undelivered, or else has failed or was cancelled.
+    /// Builds the record of a finished task that is undelivered, failed or cancelled.
     pub(crate) fn ended_record(&self, task: TaskId) -> TaskRecord {
-        let kept = self.failed.get(task);
-        let argv = kept.map(|kept| self.argv(kept)).unwrap_or_default();
+        let failed_task = self.failed.get(task);
+        let argv = failed_task.map(|failed_task| self.argv(failed_task)).unwrap_or_default();
         let mut record = match self.undelivered.get(&task) {
             Some(outcome) => TaskRecord::ended(&outcome, &argv, None),
             None => TaskRecord {
@@ -296,28 +293,28 @@ impl DurableState {
                 } else {
                     TaskState::Failed
                 },
-                failure: kept
-                    .and_then(|kept| self.prevented_by(&kept.body))
+                failure: failed_task
+                    .and_then(|failed_task| self.prevented_by(&failed_task.body))
                     .map(Failure::Dependency),
                 ..TaskRecord::waiting(task, &argv)
             },
         };
         record.retried_as = self.failed.retried_as(task);
-        record.is_partial = kept.is_none();
-        record.has_checkpoints = kept.is_some_and(|kept| kept.body.checkpoint().is_some());
-        if let Some(shared) = kept.and_then(|kept| self.templates.get(&kept.template)) {
+        record.is_partial = failed_task.is_none();
+        record.has_checkpoints = failed_task.is_some_and(|failed_task| failed_task.body.checkpoint().is_some());
+        if let Some(shared) = failed_task.and_then(|failed_task| self.templates.get(&failed_task.template)) {
             record.category.clone_from(&shared.template.category);
             record.batch_job.clone_from(&shared.template.batch_job);
         }
         record
     }
 
-    /// The command line of a task.
+    /// Returns a task's command line as shown in lists.
     fn argv(&self, task: &OpenTask) -> Argv {
-        let (own, shared) = (&task.body.argv, self.templates.get(&task.template));
+        let (task_argv, shared) = (&task.body.argv, self.templates.get(&task.template));
         shared.map_or_else(
-            || own.shortened(),
-            |shared| shared.template.command.listed(own),
+            || task_argv.shortened(),
+            |shared| shared.template.command.listed(task_argv),
         )
     }
 }
@@ -381,7 +378,7 @@ pub(crate) fn open_record(view: PhaseView<'_>, task: TaskId, open: &OpenTask) ->
         state: TaskState::Running,
         site,
         host,
-        // An attempt that was adopted after a restart has not begun in this process.
+        // Report at least one attempt, because one that started before a restart is not counted.
         attempts: live.map_or(0, LiveTask::begun_attempts).max(1),
         ..record
     }

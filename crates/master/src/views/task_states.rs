@@ -1,4 +1,5 @@
-//! Tells users which tasks exist and what their states are, from the durable state alone (M12).
+//! Tells users which tasks exist and what their states are. Only the durable state is used, because
+//! a client's exit code 0 must mean that every task is known to have succeeded (guarantee M12).
 
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::outcome::Outcome;
@@ -10,7 +11,7 @@ use muster_sched::{send_after, send_now};
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect};
 
-/// Sends a user the task numbers and the limits.
+/// Sends a user the issued task numbers, and the queue's size and limit.
 pub(crate) fn describe_queue(
     state: &DurableState,
     open_max: QueueSize,
@@ -29,8 +30,8 @@ pub(crate) fn describe_queue(
     out.push(send_now(link, info));
 }
 
-/// Sends a user the states of the first tasks of a range. `own_names` are the submitters whose
-/// tasks count as the user's own.
+/// Sends a user the states of as many tasks in `range` as fit in one reply. `own_names` are the
+/// submitters whose tasks count as the user's own.
 pub(crate) fn send_states(
     journal: &MasterJournal,
     link: LinkId,
@@ -51,7 +52,8 @@ pub(crate) fn send_states(
 }
 
 impl DurableState {
-    /// Returns the states of issued tasks: open and undelivered ones singly, the others in ranges.
+    /// Returns the states of the tasks in `range`. Unfinished and undelivered tasks get one entry
+    /// each, and the others are grouped into ranges.
     fn states(
         &self,
         range: TaskRange,
@@ -63,11 +65,11 @@ impl DurableState {
         let mut next = first;
         std::iter::from_fn(move || {
             let task = Some(next).filter(|task| *task <= last)?;
-            let (submitter, same_submitter) = self.submitters.of_range((task, last));
-            let outcome = undelivered.next_if(|(found, _)| *found == task);
+            let (submitter, submitter_range_end) = self.submitters.of_range((task, last));
+            let outcome = undelivered.next_if(|(id, _)| *id == task);
             let (state, end) = if let Some((_, outcome)) = outcome {
                 (outcome.state(), task)
-            } else if open.next_if(|(found, _)| *found == task).is_some() {
+            } else if open.next_if(|(id, _)| *id == task).is_some() {
                 (KnownState::Open, task)
             } else {
                 let live = [
@@ -76,7 +78,7 @@ impl DurableState {
                 ];
                 let ends = live.into_iter().flatten().map(|live| TaskId(live.0 - 1));
                 self.unsuccessful
-                    .state_of_range(task, ends.fold(same_submitter, TaskId::min))
+                    .state_of_range(task, ends.fold(submitter_range_end, TaskId::min))
             };
             let (changed, end) = self.recomputed.state_of_range(task, end);
             next = TaskId(end.0 + 1);
@@ -90,13 +92,13 @@ impl DurableState {
         })
     }
 
-    /// Returns the number of failed tasks that can run again.
+    /// Returns the number of failed tasks that can be retried, excluding cancelled tasks.
     pub(crate) fn count_kept_failures(&self) -> u64 {
         let cancelled = self
             .unsuccessful
             .cancelled_in((TaskId(1), TaskId(u64::MAX)));
-        let kept = cancelled.map(|(first, last)| self.failed.kept_in(first, last).count());
-        (self.failed.len() - kept.sum::<usize>()) as u64
+        let retryable_cancelled = cancelled.map(|(first, last)| self.failed.kept_in(first, last).count());
+        (self.failed.len() - retryable_cancelled.sum::<usize>()) as u64
     }
 
     /// Returns the state of a task that has ended.
@@ -119,5 +121,5 @@ pub(crate) fn state_of(outcome: &Outcome) -> KnownState {
     }
 }
 
-/// Open or undelivered tasks that one reply covers: some milliseconds of work.
+/// The maximum number of entries examined for one reply, which limits it to a few milliseconds.
 const PARTS_PER_REPLY_MAX: usize = 1 << 18;

@@ -1,4 +1,5 @@
-//! Lost site outputs that are recomputed with different contents (M10).
+//! Tests for outputs that are lost at their site and recomputed with different contents. Readers
+//! must get the new contents, and any use of both versions must be reported (guarantee M10).
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::MixedInput;
@@ -18,10 +19,10 @@ fn m14_a_waiting_reader_gets_the_new_bytes() {
     let reader = harness.take_assigned(site)[0];
     recompute(&mut harness, site, reader);
 
-    let again = harness.take_tasks(site).remove(0);
-    harness.succeed(site, id(&again));
+    let retry = harness.take_tasks(site).remove(0);
+    harness.succeed(site, id(&retry));
 
-    assert_eq!(again.body.made_inputs()[0].files[0].file, file(OTHER_BYTES));
+    assert_eq!(retry.body.made_inputs()[0].files[0].file, file(OTHER_BYTES));
     assert_eq!(
         last_mixture(&harness),
         None,
@@ -33,21 +34,21 @@ fn m14_a_waiting_reader_gets_the_new_bytes() {
 fn m10_an_earlier_reader_of_the_lost_bytes_is_reported() {
     let (mut harness, site) = with_output();
     (0..2).for_each(|_| harness.submit_reader(template(0), 1, SITE_OUTPUT));
-    let early = harness.take_assigned(site)[0];
-    harness.succeed(site, early);
-    let late = harness.take_assigned(site)[0];
-    recompute(&mut harness, site, late);
+    let early_reader = harness.take_assigned(site)[0];
+    harness.succeed(site, early_reader);
+    let late_reader = harness.take_assigned(site)[0];
+    recompute(&mut harness, site, late_reader);
     let mut harness = harness.restart();
     let site = harness.add_foreman("f1");
 
-    let again = harness.take_assigned(site)[0];
-    harness.succeed(site, again);
+    let retry = harness.take_assigned(site)[0];
+    harness.succeed(site, retry);
 
     assert_eq!(
         last_mixture(&harness),
         Some(MixedInput {
             producer: TaskId(1),
-            earlier_reader: early.0
+            earlier_reader: early_reader.0
         })
     );
 }
@@ -59,18 +60,18 @@ fn m10_a_reader_is_told_that_other_outputs_are_those_of_the_earlier_run() {
     let reader = harness.take_assigned(site)[0];
     harness.fail_without_input(site, reader);
     harness.finish_fetch(site, SITE_OUTPUT, FetchResult::Absent);
-    let maker = harness.take_assigned(site)[0];
+    let producer = harness.take_assigned(site)[0];
     let mut ran = crate::harness::ran(Ok(()), &[SITE_OUTPUT, 9]);
     std::sync::Arc::make_mut(&mut ran).outputs[0].file = file(OTHER_BYTES);
-    harness.end(site, maker, muster_proto::outcome::AttemptEnd::Ran(ran));
+    harness.end(site, producer, muster_proto::outcome::AttemptEnd::Ran(ran));
     harness.finish_fetch(site, 9, FetchResult::Stored);
 
-    let again = harness.take_assigned(site)[0];
-    harness.succeed(site, again);
+    let retry = harness.take_assigned(site)[0];
+    harness.succeed(site, retry);
 
-    let mixture = last_mixture(&harness).expect("a warning");
+    let mixed_input = last_mixture(&harness).expect("a warning");
     assert_eq!(
-        (mixture.producer, mixture.earlier_reader),
+        (mixed_input.producer, mixed_input.earlier_reader),
         (TaskId(1), TaskId(1))
     );
 }
@@ -96,9 +97,9 @@ fn m13_a_reader_drops_what_it_has_computed_from_the_lost_bytes() {
     harness.save(site, second, 20);
     harness.succeed(site, second);
 
-    let anew = harness.take_tasks(site).remove(0);
-    assert_eq!(anew.body.saved_time(), Span::ZERO);
-    assert_eq!(anew.body.made_inputs()[0].files[0].file, file(OTHER_BYTES));
+    let fresh_attempt = harness.take_tasks(site).remove(0);
+    assert_eq!(fresh_attempt.body.saved_time(), Span::ZERO);
+    assert_eq!(fresh_attempt.body.made_inputs()[0].files[0].file, file(OTHER_BYTES));
 }
 
 #[test]
@@ -114,13 +115,13 @@ fn a_lost_output_is_recomputed_from_an_intermediate_one_that_was_freed() {
     let third = harness.take_assigned(site)[0];
     harness.fail_without_input(site, third);
     harness.finish_fetch(site, second_output, FetchResult::Absent);
-    let second_again = harness.take_assigned(site)[0];
+    let second_rerun = harness.take_assigned(site)[0];
 
-    harness.fail_without_input(site, second_again);
+    harness.fail_without_input(site, second_rerun);
 
-    let first_again = harness.take_tasks(site).remove(0);
+    let first_rerun = harness.take_tasks(site).remove(0);
     assert_eq!(
-        first_again
+        first_rerun
             .body
             .progress
             .and_then(|progress| progress.recomputes),
@@ -128,7 +129,7 @@ fn a_lost_output_is_recomputed_from_an_intermediate_one_that_was_freed() {
     );
 }
 
-/// Returns a master whose task 1 has left an output at a site.
+/// Returns a master whose task 1 has left an output at a site, and the link to that site.
 fn with_output() -> (Harness, LinkId) {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
@@ -142,10 +143,10 @@ fn with_output() -> (Harness, LinkId) {
 fn recompute(harness: &mut Harness, site: LinkId, reader: TaskAttempt) {
     harness.fail_without_input(site, reader);
     harness.finish_fetch(site, SITE_OUTPUT, FetchResult::Absent);
-    let maker = harness.take_assigned(site)[0];
+    let producer = harness.take_assigned(site)[0];
     let mut ran = crate::harness::ran(Ok(()), &[SITE_OUTPUT]);
     std::sync::Arc::make_mut(&mut ran).outputs[0].file = file(OTHER_BYTES);
-    harness.end(site, maker, muster_proto::outcome::AttemptEnd::Ran(ran));
+    harness.end(site, producer, muster_proto::outcome::AttemptEnd::Ran(ran));
 }
 
 fn id(task: &Assigned) -> TaskAttempt {

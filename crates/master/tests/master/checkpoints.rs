@@ -1,4 +1,6 @@
-//! Interrupted tasks continue from their snapshots (M13).
+//! Tests that interrupted tasks resume from their snapshots (guarantee M13). A task asks to be
+//! restarted by exiting with code 85 (`EXIT_CODE_RESTART`). `first(n)` is the first attempt at task
+//! `n`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,6 @@
-//! Links to children, and their inventories.
+//! Tests of how the master handles workers and foremen that connect, disconnect and fail. After
+//! connecting, a child sends an *inventory* of the attempts that it holds, which is *settled* once
+//! it is known to be complete. A disconnected child keeps its leases for a *grace* period.
 
 use muster_proto::limits::{FOREMAN_GRACE, LOSSES_PER_TASK_MAX, WORKER_GRACE};
 use muster_proto::machine::{Input, Relation};
@@ -27,7 +29,7 @@ fn nothing_is_leased_before_the_inventory() {
 fn a_child_that_reconnects_within_its_grace_keeps_its_leases() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
-    let who = peer(Role::Worker, "w1");
+    let identity = peer(Role::Worker, "w1");
     let worker = harness.add_worker("w1", 1);
     let attempt = harness.take_assigned(worker)[0];
     harness.disconnect(worker);
@@ -38,7 +40,7 @@ fn a_child_that_reconnects_within_its_grace_keeps_its_leases() {
         [],
         "its task is not leased again"
     );
-    let worker = harness.connect(&who);
+    let worker = harness.connect(&identity);
     harness.offer(worker, 1);
     harness.list_held(worker, &[attempt]);
     harness.advance(FOREMAN_GRACE);
@@ -56,7 +58,7 @@ fn beyond_the_grace_the_task_is_leased_elsewhere() {
         let first = harness.connect(&peer(role, "first"));
         harness.offer(first, 1);
         harness.list_held(first, &[]);
-        let early = harness.take_assigned(first)[0];
+        let old_attempt = harness.take_assigned(first)[0];
         harness.disconnect(first);
         let second = harness.add_worker("second", 1);
         harness.advance(Span(grace.0 - 1));
@@ -67,12 +69,12 @@ fn beyond_the_grace_the_task_is_leased_elsewhere() {
             [(TaskId(1), attempt_no(1, 2))],
             "{role}"
         );
-        let back = harness.connect(&peer(role, "first"));
-        harness.list_held(back, &[early]);
+        let reconnected = harness.connect(&peer(role, "first"));
+        harness.list_held(reconnected, &[old_attempt]);
         harness.tick();
         assert_eq!(
-            cancelled(&harness.take_frames(back)),
-            [early],
+            cancelled(&harness.take_frames(reconnected)),
+            [old_attempt],
             "who comes too late is told to stop"
         );
         assert_eq!(harness.status().losses, [("link".to_owned(), 1)]);
@@ -100,13 +102,13 @@ fn a_lease_that_the_inventory_does_not_list_is_lost() {
 fn an_unsettled_inventory_loses_nothing_until_it_is_settled() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 2);
-    let who = peer(Role::Foreman, "f1");
-    let foreman = harness.connect(&who);
+    let identity = peer(Role::Foreman, "f1");
+    let foreman = harness.connect(&identity);
     harness.offer(foreman, 2);
     harness.list_held(foreman, &[]);
     let attempts = harness.take_assigned(foreman);
     harness.disconnect(foreman);
-    let foreman = harness.connect(&who);
+    let foreman = harness.connect(&identity);
     harness.offer(foreman, 2);
     harness.send_inventory(foreman, &[], false);
     harness.tick();
@@ -125,17 +127,17 @@ fn an_attempt_that_was_never_made_is_not_adopted() {
     harness.submit_tasks(template(0), 1);
     let worker = harness.connect(&peer(Role::Worker, "w1"));
     harness.offer(worker, 1);
-    let made_up = [
+    let unknown_attempts = [
         (TaskId(1), attempt_no(1, 1)),
         (TaskId(1), attempt_no(9, 1)),
         (TaskId(5), attempt_no(1, 1)),
     ];
-    harness.list_held(worker, &made_up);
+    harness.list_held(worker, &unknown_attempts);
     harness.tick();
-    let said = harness.take_frames(worker);
-    assert_eq!(cancelled(&said), made_up);
+    let frames = harness.take_frames(worker);
+    assert_eq!(cancelled(&frames), unknown_attempts);
     assert!(
-        said.iter().any(|frame| matches!(frame, Frame::Assign(_))),
+        frames.iter().any(|frame| matches!(frame, Frame::Assign(_))),
         "the task is handed out as any"
     );
 }
@@ -143,8 +145,8 @@ fn an_attempt_that_was_never_made_is_not_adopted() {
 #[test]
 fn reports_about_the_lease_of_another_child_change_nothing() {
     let (mut harness, _, attempt) = Harness::with_attempt();
-    let liar = harness.add_worker("w2", 1);
-    harness.lose(liar, attempt, Loss::Evicted);
+    let other_worker = harness.add_worker("w2", 1);
+    harness.lose(other_worker, attempt, Loss::Evicted);
     assert_eq!(harness.counts().leased, 1);
     assert_eq!(harness.status().losses, []);
 }
@@ -212,42 +214,42 @@ fn a_child_that_does_not_see_the_directory_gets_no_other_task_of_it() {
         ..template(0)
     };
     harness.submit_tasks(in_place, 4);
-    let blind = harness.add_worker("w1", 4);
-    for attempt in harness.take_assigned(blind) {
-        harness.lose(blind, attempt, Loss::NotServed);
+    let without_access = harness.add_worker("w1", 4);
+    for attempt in harness.take_assigned(without_access) {
+        harness.lose(without_access, attempt, Loss::NotServed);
     }
-    assert_eq!(harness.take_assigned(blind), []);
-    let explained = harness.explain(1);
+    assert_eq!(harness.take_assigned(without_access), []);
+    let explanation = harness.explain(1);
     assert!(
-        explained
+        explanation
             .iter()
             .any(|line| line.contains("no worker sees the directory")),
-        "{explained:?}"
+        "{explanation:?}"
     );
     harness.submit_tasks(template(0), 1);
-    assert_eq!(harness.take_assigned(blind).len(), 1, "others run there");
-    let seeing = harness.add_worker("w2", 4);
-    assert_eq!(harness.take_assigned(seeing).len(), 4);
+    assert_eq!(harness.take_assigned(without_access).len(), 1, "others run there");
+    let with_access = harness.add_worker("w2", 4);
+    assert_eq!(harness.take_assigned(with_access).len(), 4);
 }
 
 #[test]
 fn a_host_that_cannot_run_tasks_is_tried_at_growing_intervals_and_no_task_is_charged() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
-    let hurt = harness.add_worker("w1", 1);
+    let faulty = harness.add_worker("w1", 1);
     let mut interval = Span::secs(1);
     for _ in 0..2 * LOSSES_PER_TASK_MAX {
-        let attempt = harness.take_assigned(hurt)[0];
-        harness.lose(hurt, attempt, Loss::HostFault);
+        let attempt = harness.take_assigned(faulty)[0];
+        harness.lose(faulty, attempt, Loss::HostFault);
         harness.advance(Span(interval.0 - 1));
-        assert_eq!(harness.take_assigned(hurt), [], "not before {interval}");
-        let waits = harness.explain(1).concat();
-        assert!(waits.contains("tried again in"), "{waits}");
+        assert_eq!(harness.take_assigned(faulty), [], "not before {interval}");
+        let explanation = harness.explain(1).concat();
+        assert!(explanation.contains("tried again in"), "{explanation}");
         harness.advance(Span(1));
         interval = Span(2 * interval.0).min(Span::secs(300));
     }
-    let attempt = harness.take_assigned(hurt)[0];
-    harness.succeed(hurt, attempt);
+    let attempt = harness.take_assigned(faulty)[0];
+    harness.succeed(faulty, attempt);
     assert!(harness.outcomes()[0].is_done());
 }
 

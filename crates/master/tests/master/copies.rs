@@ -1,4 +1,6 @@
-//! Masters that start on an older copy of a state (M11).
+//! Tests that a master started from an older copy of its state never confuses its tasks or attempts
+//! with those of the original (guarantee M11). A *take-over* is such a start that deliberately
+//! replaces the original.
 
 use std::sync::Arc;
 
@@ -24,11 +26,11 @@ fn copies_issue_distinct_task_and_template_numbers() {
         .iter_mut()
         .for_each(|harness| harness.submit_tasks(template(0), 1));
     assert_eq!(last_task(&masters[0]), TaskId(3), "a restart skips nothing");
-    for (at, one) in masters.iter().enumerate() {
-        assert!(last_task(one).0 <= TASK_NUMBER_MAX);
-        for other in &masters[..at] {
-            let (ours, theirs) = (one.master.state(), other.master.state());
-            assert!(!theirs.numbering.is_issued(last_task(one)));
+    for (index, current) in masters.iter().enumerate() {
+        assert!(last_task(current).0 <= TASK_NUMBER_MAX);
+        for other in &masters[..index] {
+            let (ours, theirs) = (current.master.state(), other.master.state());
+            assert!(!theirs.numbering.is_issued(last_task(current)));
             assert_ne!(ours.template_count, theirs.template_count);
             assert_eq!(
                 ours.numbering.identify(TaskId(2)),
@@ -47,13 +49,13 @@ fn copy_accepts_only_results_of_its_own_tasks() {
     let mut harness = Harness::with(&copy_with_tasks(1), |_| {});
     harness.submit_tasks(template(0), 2);
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
-    let of_original = |task| (TaskId(task), attempt_no(1, 1));
-    harness.succeed(foreman, of_original(1));
-    harness.succeed(foreman, of_original(2));
-    harness.list_held(foreman, &[of_original(3)]);
+    let original_attempt = |task| (TaskId(task), attempt_no(1, 1));
+    harness.succeed(foreman, original_attempt(1));
+    harness.succeed(foreman, original_attempt(2));
+    harness.list_held(foreman, &[original_attempt(3)]);
     harness.tick();
     assert_eq!(ended(&harness), [TaskId(1)]);
-    assert_eq!(cancelled(&harness.take_frames(foreman)), [of_original(3)]);
+    assert_eq!(cancelled(&harness.take_frames(foreman)), [original_attempt(3)]);
 }
 
 #[test]
@@ -88,8 +90,8 @@ fn copy_rejects_the_originals_result_of_a_dependent_task() {
     );
     let mut harness = take_over(&original.journal, 1).restart();
     let worker = harness.add_worker("w1", 1);
-    let again = harness.take_assigned(worker)[0];
-    harness.succeed(worker, again);
+    let rerun = harness.take_assigned(worker)[0];
+    harness.succeed(worker, rerun);
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.succeed(foreman, (TaskId(2), attempt_no(2, 1)));
     assert_eq!(ended(&harness), [TaskId(1)]);
@@ -99,8 +101,8 @@ fn copy_rejects_the_originals_result_of_a_dependent_task() {
 fn copy_rejects_the_originals_result_of_a_site_output_reader() {
     let mut original = Harness::with(&copy_with_tasks(1), |_| {});
     let site = original.add_foreman("f1");
-    let maker = original.take_assigned(site)[0];
-    original.finish(site, maker, &[SITE_OUTPUT]);
+    let producer = original.take_assigned(site)[0];
+    original.finish(site, producer, &[SITE_OUTPUT]);
     original.submit_reader(template(0), 1, SITE_OUTPUT);
     let reader = original.take_assigned(site)[0];
     let mut harness = take_over(&original.journal, 1);

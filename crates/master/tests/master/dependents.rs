@@ -1,4 +1,4 @@
-//! Tasks that wait for others.
+//! Tests for dependencies between tasks, including outputs that are passed on as inputs.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use muster_proto::{Capabilities, LinkId, RelPath, TaskId};
 use crate::harness::{Harness, digest, file, ran, template};
 
 /// Submits a task with dependencies, each given as (first task, last task, kind).
-fn submit_after(harness: &mut Harness, user: LinkId, waits: &[(u64, u64, DependencyKind)]) {
+fn submit_after(harness: &mut Harness, user: LinkId, dependencies: &[(u64, u64, DependencyKind)]) {
     let dependency = |(first, last, kind): &(u64, u64, DependencyKind)| Dependency {
         first: TaskId(*first),
         last: TaskId(*last),
@@ -23,7 +23,7 @@ fn submit_after(harness: &mut Harness, user: LinkId, waits: &[(u64, u64, Depende
         sequence,
         template: Arc::new(template(0)),
         tasks: vec![TaskBody {
-            dependencies: waits.iter().map(dependency).collect(),
+            dependencies: dependencies.iter().map(dependency).collect(),
             ..TaskBody::default()
         }],
         ..Submit::default()
@@ -62,7 +62,7 @@ fn a_task_starts_when_all_that_it_waits_for_have_succeeded() {
     harness.succeed(worker, attempts[1]);
     assert_eq!(assigned(&mut harness, worker), []);
     assert!(harness.explain(3).join("\n").contains("waits for t1"));
-    // The master has forgotten nothing after a restart.
+    // The dependency must survive a restart.
     let mut harness = harness.restart();
     let worker = harness.connect(&crate::harness::peer(muster_proto::Role::Worker, "w1"));
     harness.offer(worker, 4);
@@ -98,7 +98,8 @@ fn a_failure_fails_what_waits_for_it_and_names_itself() {
     assert_eq!(assigned(&mut harness, worker), [4, 5]);
 }
 
-/// The user may take the outcome before the next task is submitted. The harness compacts the journal at each restart.
+/// The cancellation must be remembered even after its outcome is delivered and the journal is
+/// compacted, which the harness does at each restart.
 #[test]
 fn a_cancelled_task_never_counts_as_succeeded() {
     let mut harness = Harness::new();
@@ -185,7 +186,7 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     harness.master = harness.master.with_output_cache(0);
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 1);
-    let made = Dependency {
+    let dependency = Dependency {
         first: TaskId(1),
         last: TaskId(1),
         kind: output("out200"),
@@ -202,7 +203,7 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
         submit(
             2,
             TaskBody {
-                dependencies: [made].into(),
+                dependencies: [dependency].into(),
                 ..TaskBody::default()
             },
         ),
@@ -225,7 +226,7 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     assert!(!is_kept(&harness, 200), "no task needs it");
     assert!(is_kept(&harness, 201), "a user may want it");
     // A later task needs the freed output after all.
-    let again = InputFile {
+    let freed_input = InputFile {
         name: RelPath::new("out200").expect("a name"),
         file: file(200),
         kind: InputKind::Data,
@@ -235,13 +236,13 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
         submit(
             3,
             TaskBody {
-                inputs: [again.clone()].into(),
+                inputs: [freed_input.clone()].into(),
                 ..TaskBody::default()
             },
         ),
     );
     let attempt = harness.take_assigned(site)[0];
-    let missing = Err(Failure::InputMissing(again.name));
+    let missing = Err(Failure::InputMissing(freed_input.name));
     harness.end(site, attempt, AttemptEnd::Ran(ran(missing, &[])));
     let attempt = harness.take_assigned(site)[0];
     assert_eq!(attempt.0, TaskId(4), "its maker runs again");
@@ -249,7 +250,8 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     assert_eq!(assigned(&mut harness, site), [3]);
 }
 
-/// The user may take the first outcome long before the second task ends.
+/// Task 1's output must be kept for task 3 even if task 1's outcome is delivered before task 2
+/// ends.
 #[test]
 fn an_output_stays_for_a_task_that_waits_for_more() {
     let mut harness = Harness::new();

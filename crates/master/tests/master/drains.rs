@@ -1,11 +1,12 @@
-//! Tests of drains: times in which users keep tasks away from hosts.
+//! Tests for drains (time windows in which a host or site gets no tasks), for workers with limited
+//! time, and for the demand that is reported to worker pools.
 
 use muster_proto::wire::{DrainChange, DrainWindow, Drains, Frame, PoolCapacity, TimeLeft};
 use muster_proto::{MasterId, Peer, Role, Span};
 
 use crate::harness::{Harness, template};
 
-/// Changes the drains and returns what the master answers.
+/// Applies a change to the drains, and returns the full list from the master's reply.
 fn drain(harness: &mut Harness, change: DrainChange, window: &DrainWindow) -> Vec<DrainWindow> {
     let user = harness.add_user();
     let drains = Drains {
@@ -39,8 +40,8 @@ fn no_task_starts_at_a_drained_worker_until_the_drain_ends_also_after_a_restart(
     let drained = harness.add_worker("w1", 4);
     harness.submit_tasks(template(0), 2);
     assert_eq!(harness.take_assigned(drained), []);
-    let story = harness.explain(1).concat();
-    assert!(story.contains("drained"), "{story}");
+    let explanation = harness.explain(1).concat();
+    assert!(explanation.contains("drained"), "{explanation}");
 
     let mut harness = harness.restart();
     let drained = harness.add_worker("w1", 4);
@@ -87,8 +88,8 @@ fn a_worker_gets_no_task_that_would_outlast_it() {
     long.policy.wall_max = Some(Span::secs(70));
     harness.submit_tasks(long, 1);
     assert_eq!(harness.take_assigned(worker), []);
-    let waits = harness.explain(1).concat();
-    assert!(waits.contains("start a worker with more time"), "{waits}");
+    let explanation = harness.explain(1).concat();
+    assert!(explanation.contains("start a worker with more time"), "{explanation}");
     harness.submit_tasks(short.clone(), 1);
     assert_eq!(harness.take_assigned(worker).len(), 1);
     harness.advance(Span::secs(20));
@@ -109,7 +110,7 @@ fn s4_every_site_that_is_not_drained_hears_of_all_waiting_tasks() {
         })
     });
     harness.submit_tasks(template(0), 30);
-    let ask = |harness: &mut Harness| {
+    let query_demand = |harness: &mut Harness| {
         for site in sites {
             harness.receive(site, PoolCapacity { workers: 10 });
         }
@@ -126,14 +127,14 @@ fn s4_every_site_that_is_not_drained_hears_of_all_waiting_tasks() {
             tasks.map(|tasks| tasks.count).sum::<u64>()
         })
     };
-    assert_eq!(ask(&mut harness), [30, 30]);
+    assert_eq!(query_demand(&mut harness), [30, 30]);
     let window = DrainWindow {
         name: "lab".to_owned(),
         begins_ms: now_ms(&harness),
         ends_ms: u64::MAX,
     };
     drain(&mut harness, DrainChange::Add, &window);
-    assert_eq!(ask(&mut harness), [30, 0]);
+    assert_eq!(query_demand(&mut harness), [30, 0]);
 }
 
 #[test]

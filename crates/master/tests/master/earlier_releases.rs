@@ -1,4 +1,4 @@
-//! Tasks go only to children whose release can run them.
+//! Tests that a task is only assigned to a worker whose release supports the features that it uses.
 
 use std::sync::Arc;
 
@@ -21,35 +21,35 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
         argv,
         ..TaskBody::default()
     };
-    for (needing, body, named) in [
+    for (demanding_template, body, feature_name) in [
         (with_feature, TaskBody::default(), "--feature"),
         (template(0), with_slot, "{%}"),
     ] {
         for is_connected_first in [true, false] {
             let mut harness = Harness::new();
             let mut worker = is_connected_first.then(|| add_worker(&mut harness, "old", 1));
-            let (user, template_of_task) = (harness.add_user(), Arc::new(needing.clone()));
+            let (user, task_template) = (harness.add_user(), Arc::new(demanding_template.clone()));
             let tasks = vec![body.clone()];
             harness.receive(
                 user,
                 Submit {
                     session: 99,
                     sequence: 1,
-                    template: template_of_task,
+                    template: task_template,
                     tasks,
                     ..Submit::default()
                 },
             );
             harness.submit_tasks(template(0), 1);
-            let old = *worker.get_or_insert_with(|| add_worker(&mut harness, "old", 1));
-            assert_eq!(assigned(&mut harness, old), [TaskId(2)]);
-            let said = harness.explain(1).pop().expect("a state");
+            let old_worker = *worker.get_or_insert_with(|| add_worker(&mut harness, "old", 1));
+            assert_eq!(assigned(&mut harness, old_worker), [TaskId(2)]);
+            let explanation = harness.explain(1).pop().expect("a state");
             assert!(
-                said.contains("earlier release") && said.contains(named),
-                "{said}"
+                explanation.contains("earlier release") && explanation.contains(feature_name),
+                "{explanation}"
             );
-            let later = add_worker(&mut harness, "later", 8);
-            assert_eq!(assigned(&mut harness, later), [TaskId(1)]);
+            let new_worker = add_worker(&mut harness, "later", 8);
+            assert_eq!(assigned(&mut harness, new_worker), [TaskId(1)]);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! A task that waits at one site is recalled only for a site where it would start (S1).
+//! Tests that a task queued at one site is recalled only if another site could start it (guarantee
+//! S1). A site reports its idle capacity as *free shapes*, the unused resources per worker.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Backlog, Frame, FreeShape, Startable};
@@ -32,21 +33,21 @@ fn a_task_moves_at_most_once_between_foremen_that_report_no_shapes() {
 #[test]
 fn a_recalled_task_with_a_speculative_copy_continues_as_that_copy() {
     let mut harness = Harness::new();
-    let mut watched = template(0);
-    (watched.policy.fast_abort_percent, watched.speculation) = (Some(200), true);
-    harness.submit_tasks(watched, 11);
+    let mut speculative_template = template(0);
+    (speculative_template.policy.fast_abort_percent, speculative_template.speculation) = (Some(200), true);
+    harness.submit_tasks(speculative_template, 11);
     let site = harness.connect(&samples::peer(Role::Foreman, "north"));
     harness.list_held(site, &[]);
     harness.offer(site, 11);
     let mut attempts = harness.take_assigned(site);
-    let late = attempts.remove(0);
+    let slow_attempt = attempts.remove(0);
     attempts
         .into_iter()
         .for_each(|attempt| harness.succeed(site, attempt));
     let worker = harness.add_worker("idle", 2);
-    harness.start(site, &[late]);
+    harness.start(site, &[slow_attempt]);
     harness.advance(Span::secs(10));
-    assert_eq!(harness.take_assigned(worker), [late]);
+    assert_eq!(harness.take_assigned(worker), [slow_attempt]);
     assert!(
         harness
             .take_frames(site)
@@ -54,10 +55,10 @@ fn a_recalled_task_with_a_speculative_copy_continues_as_that_copy() {
             .any(|frame| matches!(frame, Frame::Recall(_)))
     );
 
-    harness.lose(site, late, Loss::Evicted);
+    harness.lose(site, slow_attempt, Loss::Evicted);
 
     assert_eq!(harness.take_assigned(worker), []);
-    harness.succeed(worker, late);
+    harness.succeed(worker, slow_attempt);
     assert_eq!(harness.outcomes().len(), 11);
 }
 

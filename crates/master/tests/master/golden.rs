@@ -1,4 +1,4 @@
-//! The bytes of each kind of journal record.
+//! Golden-file tests that pin the encoding of each kind of master journal record.
 
 use std::sync::Arc;
 
@@ -18,10 +18,11 @@ use muster_testkit::samples::ran_with_measurements;
 
 use crate::harness::{MASTER, attempt_no, digest, file, peer, ran, template};
 
-/// Returns a record of each kind with the name of its file. A new kind does not compile without a sample.
+/// Returns a sample of each record kind, with the name of its golden file. Each match arm yields
+/// the next sample, so a new kind fails to compile until it is added here.
 #[expect(clippy::too_many_lines, reason = "one arm for each kind of record")]
 fn samples() -> Vec<(&'static str, MasterEvent)> {
-    let next = |event: &MasterEvent| match event {
+    let next_sample = |event: &MasterEvent| match event {
         MasterEvent::Opened(_) => Some(submitted()),
         MasterEvent::Submitted(_) => Some(accounted()),
         MasterEvent::Accounted(_) => Some(MasterEvent::Delivered(vec![TaskId(1), TaskId(300)])),
@@ -105,12 +106,12 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
         master: MASTER,
         epoch: Epoch(3),
     });
-    let records = Vec::from_iter(std::iter::successors(Some(opened), next));
+    let records = Vec::from_iter(std::iter::successors(Some(opened), next_sample));
     assert_eq!(records.len(), NAMES.len());
     NAMES.into_iter().zip(records).collect()
 }
 
-/// The files of the records, in the order of [`next`] and [`next_part`].
+/// The golden file names, in the order in which `samples` generates the records.
 const NAMES: [&str; 62] = [
     "1-opened.1",
     "2-submitted.1",
@@ -414,8 +415,8 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         output_dir: None,
         mixed_input: None,
     }]);
-    let mut all = samples();
-    all.push(("3-accounted.6", out_of_memory));
+    let mut records = samples();
+    records.push(("3-accounted.6", out_of_memory));
     let measured = ran_with_measurements();
     let outcome = Outcome {
         task: TaskId(6),
@@ -429,7 +430,7 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         mixed_input: None,
     };
     let undelivered = StatePart::Undelivered(vec![outcome.clone()]);
-    all.push(("3-accounted.7", MasterEvent::Accounted(vec![outcome])));
-    all.push(("11-undelivered.7", MasterEvent::Restored(undelivered)));
-    assert_records(env!("CARGO_MANIFEST_DIR"), all, 9);
+    records.push(("3-accounted.7", MasterEvent::Accounted(vec![outcome])));
+    records.push(("11-undelivered.7", MasterEvent::Restored(undelivered)));
+    assert_records(env!("CARGO_MANIFEST_DIR"), records, 9);
 }

@@ -21,7 +21,7 @@ pub use muster_testkit::samples::{
     MASTER, TaskAttempt, attempt_no, digest, file, peer, ran, report, reports,
 };
 
-/// The link of a user who asks for the status.
+/// The user link on which the harness queries the status.
 const OBSERVER: LinkId = LinkId(0);
 
 pub struct Harness {
@@ -93,14 +93,15 @@ impl Harness {
         self
     }
 
-    /// Restarts the process after its journal was written.
+    /// Simulates a restart from the journal, and checks that replay and compaction preserve the
+    /// state.
     pub fn restart(self) -> Harness {
-        let written = |event: &MasterEvent| {
+        let round_trip = |event: &MasterEvent| {
             let mut bytes = Vec::new();
             event.encode(&mut bytes);
             MasterEvent::decode(&bytes).expect("its own record")
         };
-        let journal = self.journal.iter().map(&written).collect();
+        let journal = self.journal.iter().map(&round_trip).collect();
         let harness = Harness::on(self.now, journal, self.stored, |_| {});
         let mut state = muster_master::DurableState::default();
         harness.journal.iter().for_each(|event| state.apply(event));
@@ -113,7 +114,7 @@ impl Harness {
         );
         let mut compacted = muster_master::DurableState::default();
         let records = state.to_records();
-        let records = records.iter().map(written);
+        let records = records.iter().map(round_trip);
         records.for_each(|event| compacted.apply(&event));
         assert_eq!(compacted, state, "a compaction loses nothing");
         harness
@@ -154,7 +155,7 @@ impl Harness {
         }
     }
 
-    /// Ends the turn and any turns that follow immediately. Then checks that the counts agree.
+    /// Ticks until no deadline is due, and then checks that the task counts add up.
     pub fn tick(&mut self) {
         for _ in 0..1_000 {
             self.input(Input::Tick);
@@ -197,11 +198,11 @@ impl Harness {
             link: OBSERVER,
             frame: Status {}.into(),
         });
-        // Foremen are asked as well, and answer.
-        let is_asked =
+        // The master forwards the query to its foremen, so reply on their behalf.
+        let is_status_query =
             |(_, frame, _): &mut (LinkId, Frame, Gate)| matches!(frame, Frame::Status(_));
-        let asked: Vec<_> = self.sent.extract_if(.., is_asked).collect();
-        for (link, ..) in asked {
+        let queries: Vec<_> = self.sent.extract_if(.., is_status_query).collect();
+        for (link, ..) in queries {
             self.receive(link, StatusReply::default());
         }
         self.input(Input::Tick);
@@ -236,12 +237,12 @@ impl Harness {
 
     /// Takes the frames that were sent on a link, each with the record that has to be durable first.
     pub fn take_gated_frames(&mut self, link: LinkId) -> Vec<(Frame, Lsn)> {
-        let (here, rest) = std::mem::take(&mut self.sent)
+        let (on_link, rest) = std::mem::take(&mut self.sent)
             .into_iter()
             .partition(|(to, ..)| *to == link);
         self.sent = rest;
-        let here: Vec<(LinkId, Frame, Gate)> = here;
-        here.into_iter()
+        let on_link: Vec<(LinkId, Frame, Gate)> = on_link;
+        on_link.into_iter()
             .map(|(_, frame, gate)| (frame, self.lsn_of(gate)))
             .collect()
     }
@@ -269,12 +270,12 @@ impl Harness {
     }
 
     /// Connects a peer that has sent nothing yet.
-    pub fn connect(&mut self, who: &Peer) -> LinkId {
+    pub fn connect(&mut self, identity: &Peer) -> LinkId {
         let link = self.next_link();
         self.input(Input::LinkUp {
             link,
-            peer: who.clone(),
-            relation: if who.role.is_person() {
+            peer: identity.clone(),
+            relation: if identity.role.is_person() {
                 Relation::User
             } else {
                 Relation::Child
@@ -283,7 +284,7 @@ impl Harness {
         link
     }
 
-    /// A master with a task that worker `w1` runs.
+    /// Returns a master with one task running on worker `w1`, that worker's link, and the attempt.
     pub fn with_attempt() -> (Harness, LinkId, TaskAttempt) {
         let mut harness = Harness::new();
         harness.submit_tasks(template(0), 1);
@@ -304,7 +305,7 @@ impl Harness {
         self.receive(link, samples::offer(cores));
     }
 
-    /// Sends a child's settled inventory.
+    /// Sends a child's final inventory: the list of all attempts that it holds.
     pub fn list_held(&mut self, link: LinkId, held: &[TaskAttempt]) {
         self.send_inventory(link, held, true);
     }
@@ -344,7 +345,7 @@ impl Harness {
         );
     }
 
-    /// Submits a task that reads an output of another as its input `in`.
+    /// Submits a task whose input `in` is the sample file `output` of task `producer`.
     pub fn submit_reader(&mut self, template: Template, producer: u64, output: u8) {
         let path = |name: &str| RelPath::new(name).expect("a good path");
         let dependency = Dependency {
@@ -370,7 +371,7 @@ impl Harness {
         self.tick();
     }
 
-    /// Connects a child of one core that lists an attempt with this run time.
+    /// Reconnects a one-core child that has been running `attempt` for `run_time`.
     pub fn return_with(&mut self, child: &Peer, attempt: TaskAttempt, run_time: Span) -> LinkId {
         let link = self.connect(child);
         self.offer(link, 1);
@@ -409,7 +410,7 @@ impl Harness {
         self.tick();
     }
 
-    /// The master's explanation of a task.
+    /// Returns the lines that `muster explain` would show for a task.
     pub fn explain(&mut self, task: u64) -> Vec<String> {
         self.explanation(task)
             .iter()
@@ -427,7 +428,7 @@ impl Harness {
         let subject = ExplainSubject::Task(TaskId(task));
         self.receive(user, Explain { subject });
         match self.take_frames(user).pop() {
-            Some(Frame::ExplainReply(explained)) => explained.lines,
+            Some(Frame::ExplainReply(reply)) => reply.lines,
             other => panic!("{other:?}"),
         }
     }
@@ -442,7 +443,7 @@ impl Harness {
         self.tick();
     }
 
-    /// Ends the turn and takes the attempts that a child was assigned.
+    /// Ticks, and takes the attempts that were assigned over `link`.
     pub fn take_assigned(&mut self, link: LinkId) -> Vec<TaskAttempt> {
         let tasks = self.take_tasks(link).into_iter();
         tasks
@@ -450,7 +451,7 @@ impl Harness {
             .collect()
     }
 
-    /// Ends the turn and takes the tasks that a child was assigned.
+    /// Like `take_assigned`, but returns the full assignments.
     pub fn take_tasks(&mut self, link: LinkId) -> Vec<Assigned> {
         self.tick();
         let batches = self
@@ -512,7 +513,7 @@ impl Harness {
         self.tick();
     }
 
-    /// Every outcome in the journal, in order.
+    /// Returns every outcome in the journal, in order.
     pub fn outcomes(&self) -> Vec<&Outcome> {
         let batches = self.journal.iter().filter_map(|event| match event {
             MasterEvent::Accounted(outcomes) => Some(outcomes),
@@ -529,7 +530,7 @@ fn tasks(ranges: &[(u64, u64)]) -> Vec<(TaskId, TaskId)> {
         .collect()
 }
 
-/// A template of one core with this number of retries.
+/// Returns a one-core template with this number of retries.
 pub fn template(retries: u16) -> Template {
     Template {
         policy: Policy {
@@ -540,17 +541,17 @@ pub fn template(retries: u16) -> Template {
     }
 }
 
-/// The attempts that frames acknowledge.
+/// Returns the attempts that `frames` acknowledge.
 pub fn acked(frames: &[Frame]) -> Vec<TaskAttempt> {
     summarize(frames).acked
 }
 
-/// The attempts that frames cancel.
+/// Returns the attempts that `frames` cancel.
 pub fn cancelled(frames: &[Frame]) -> Vec<TaskAttempt> {
     summarize(frames).cancelled
 }
 
-/// The report of an attempt that failed.
+/// Returns a report that `attempt` exited with status 1.
 pub fn failure(attempt: TaskAttempt) -> Reports {
     reports(attempt, AttemptEnd::Ran(ran(Err(Failure::Exit(1)), &[])))
 }

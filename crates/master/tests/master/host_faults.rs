@@ -1,4 +1,5 @@
-//! Tasks that fail at once at a host which may be at fault (S2).
+//! Tests for tasks that fail immediately, possibly because of their host. A faulty host must not
+//! fail a task that another host could run (guarantee S2).
 
 use std::sync::Arc;
 
@@ -35,22 +36,22 @@ fn tasks_move_away_from_a_host_where_they_fail_immediately() {
 
 #[test]
 fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
-    for (tasks, room) in [(200, 2), (1, 2), (200, 0)] {
+    for (tasks, pool_capacity) in [(200, 2), (1, 2), (200, 0)] {
         let mut harness = Harness::new();
         let south = harness.connect(&samples::peer(muster_proto::Role::Foreman, "south"));
         harness.list_held(south, &[]);
-        harness.receive(south, PoolCapacity { workers: room });
+        harness.receive(south, PoolCapacity { workers: pool_capacity });
 
         let runs = run_all(&mut harness, tasks, &[("bad", Err(Failure::NotFound))]);
 
-        if room == 0 {
+        if pool_capacity == 0 {
             assert_eq!((harness.outcomes().len(), runs[0]), (tasks, tasks));
             continue;
         }
         assert_eq!(harness.outcomes().len(), 0);
         assert!(notes_of(&mut harness).contains("fails on bad"));
         harness.take_frames(south);
-        harness.receive(south, PoolCapacity { workers: room });
+        harness.receive(south, PoolCapacity { workers: pool_capacity });
         let frames = harness.take_frames(south);
         let Some(Frame::Demand(demand)) = frames.last() else {
             panic!("{frames:?}");
@@ -106,7 +107,8 @@ fn a_submit_that_fails_everywhere_ends_with_few_extra_runs_and_blames_no_host() 
         let runs = run_all(&mut harness, 200, &hosts);
 
         assert_eq!(harness.outcomes().len(), 200);
-        // A host's prefetched tasks also move, until the other hosts have failed too.
+        // Allow some extra runs, because failed tasks move to other hosts until those have failed
+        // too.
         assert!(runs.iter().sum::<usize>() < 280, "{failure:?}: {runs:?}");
         assert_eq!(notes_of(&mut harness), "");
     }

@@ -1,4 +1,6 @@
-//! Tasks that are interrupted because their batch job ends (S2).
+//! Tests for tasks that are interrupted when their worker's batch job reaches its time limit. A
+//! task that no job can finish fails after two whole jobs (guarantee S2). An in-place task, which
+//! runs in the user's directory and may keep its own checkpoints, is exempt.
 
 use muster_proto::outcome::{Failure, Loss, OutcomeKind};
 use muster_proto::task::{InPlace, Template};
@@ -34,12 +36,12 @@ fn the_second_try_waits_for_nearly_a_whole_job() {
     let first = add_job(&mut harness, "first", JOB);
     let attempt = harness.take_assigned(first)[0];
     harness.advance(JOB - Span::secs(600));
-    let used = add_job(&mut harness, "used", JOB);
+    let partly_used = add_job(&mut harness, "used", JOB);
     harness.advance(Span::secs(600));
 
     leave(&mut harness, first, attempt);
 
-    assert_eq!(harness.take_assigned(used), []);
+    assert_eq!(harness.take_assigned(partly_used), []);
     let fresh = add_job(&mut harness, "fresh", JOB);
     assert_eq!(harness.take_assigned(fresh).len(), 1);
 }
@@ -109,11 +111,11 @@ fn add_job(harness: &mut Harness, name: &str, span: Span) -> LinkId {
 }
 
 fn leave(harness: &mut Harness, worker: LinkId, attempt: crate::harness::TaskAttempt) {
-    let nothing = Offer {
+    let empty_offer = Offer {
         shapes: Vec::new(),
         ..samples::offer(1)
     };
-    harness.receive(worker, nothing);
+    harness.receive(worker, empty_offer);
     harness.lose(worker, attempt, Loss::Evicted);
     harness.disconnect(worker);
     harness.tick();

@@ -1,4 +1,5 @@
-//! Keys of tasks (U3), and submits with several templates.
+//! Tests for idempotency keys: resubmitting a key returns the same task and result, even across
+//! restarts (guarantee U3). Also tests submits with several templates.
 
 use std::sync::Arc;
 
@@ -70,7 +71,7 @@ fn u3_an_input_counts_by_its_contents_whether_a_task_or_the_user_gives_it() {
     let (mut harness, user) = delivered();
     let name = RelPath::new("in").expect("a name");
     let kind = DependencyKind::of_output(RelPath::new("out7").expect("a name"), name.clone());
-    let made = TaskBody {
+    let from_task = TaskBody {
         dependencies: [Dependency {
             first: TaskId(1),
             last: TaskId(1),
@@ -79,7 +80,7 @@ fn u3_an_input_counts_by_its_contents_whether_a_task_or_the_user_gives_it() {
         .into(),
         ..TaskBody::default()
     };
-    let given = |n| TaskBody {
+    let from_user = |n| TaskBody {
         inputs: [InputFile {
             name: name.clone(),
             file: file(n),
@@ -89,7 +90,7 @@ fn u3_an_input_counts_by_its_contents_whether_a_task_or_the_user_gives_it() {
         ..TaskBody::default()
     };
 
-    let tasks = [made.clone(), given(7), given(8), made]
+    let tasks = [from_task.clone(), from_user(7), from_user(8), from_task]
         .map(|body| submit(&mut harness, user, key(2), body));
 
     assert_eq!(tasks, [2, 2, 3, 4]);
@@ -125,10 +126,10 @@ fn u3_only_another_identity_replaces_an_open_or_successful_task() {
 fn u3_a_failed_task_is_replaced_unless_a_retry_has_taken_its_key() {
     let mut harness = Harness::new();
     let (user, worker) = (harness.add_user(), harness.add_worker("w1", 1));
-    for wanted in [1, 2] {
+    for expected in [1, 2] {
         assert_eq!(
             submit(&mut harness, user, key(1), TaskBody::default()),
-            wanted
+            expected
         );
         let attempt = harness.take_assigned(worker)[0];
         harness.fail(worker, attempt);
@@ -172,9 +173,9 @@ fn a_repeated_submit_counts_the_groups_that_the_journal_has() {
         [Ok((TaskId(1), 6)); 2]
     );
 
-    let mut torn = Harness::with(&harness.journal[..harness.journal.len() - 1], |_| {});
+    let mut truncated = Harness::with(&harness.journal[..harness.journal.len() - 1], |_| {});
 
-    assert_eq!(answer(&mut torn), Ok((TaskId(1), 4)));
+    assert_eq!(answer(&mut truncated), Ok((TaskId(1), 4)));
 }
 
 fn key(name: u8) -> WorkKey {
@@ -185,7 +186,7 @@ fn key(name: u8) -> WorkKey {
     }
 }
 
-/// Submits a task with a key in a new session, and returns the task of the key.
+/// Submits a keyed task in a new session, and returns the task number that the key resolves to.
 fn submit(harness: &mut Harness, user: LinkId, key: WorkKey, body: TaskBody) -> u64 {
     let group = TaskGroup {
         template: Arc::new(template(0)),
@@ -210,7 +211,8 @@ fn submit(harness: &mut Harness, user: LinkId, key: WorkKey, body: TaskBody) -> 
     }
 }
 
-/// Returns a master whose task 1 has key 1, has made file 7, and is delivered.
+/// Returns a master and a user link. Task 1 has key 1, has produced sample file 7, and is
+/// delivered.
 fn delivered() -> (Harness, LinkId) {
     let mut harness = Harness::new();
     let (user, worker) = (harness.add_user(), harness.add_worker("w1", 1));

@@ -1,4 +1,6 @@
-//! Tasks that are leased to the site of their open predecessors.
+//! Tests for leases ahead: tasks that are sent to a site while their predecessors are still running
+//! there. A result's *basis* identifies the predecessor results that it used, and must match the
+//! results that the master accepted. `first(n)` is the first attempt at task `n`.
 
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use muster_testkit::samples::{self, first};
 
 use crate::harness::{Harness, TaskAttempt, acked, attempt_no, cancelled, peer, ran, template};
 
-/// Submits a task that waits for others.
+/// Submits a task that depends on the tasks `first..=last`.
 fn submit_after(
     harness: &mut Harness,
     template: Template,
@@ -40,7 +42,8 @@ fn submit_after(
     harness.tick();
 }
 
-/// A master with a chain of tasks, and a site of one core that has not taken its frames.
+/// Returns a master with a chain of `steps` tasks, and the link to a one-core site. The frames sent
+/// to the site have not been taken yet.
 fn chain(steps: u64) -> (Harness, LinkId) {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
@@ -94,8 +97,8 @@ fn a_site_of_one_slot_gets_a_whole_chain_and_each_step_runs_once() {
 
     let tasks = harness.take_tasks(site);
 
-    let awaited = tasks.iter().map(|task| task.body.dependencies.len());
-    assert_eq!(Vec::from_iter(awaited), [0, 1, 1]);
+    let dependency_counts = tasks.iter().map(|task| task.body.dependencies.len());
+    assert_eq!(Vec::from_iter(dependency_counts), [0, 1, 1]);
     assert_eq!((harness.counts().leased, harness.counts().attempts), (1, 1));
     assert!(harness.explain(3).concat().contains("leased ahead to"));
     let mut result = ran(Ok(()), &[]);
@@ -121,13 +124,13 @@ fn a_chain_is_leased_to_the_stated_depth_and_further_as_it_advances() {
 
 #[test]
 fn a_result_that_has_followed_another_run_is_discarded_and_runs_again() {
-    let counted = ran(Ok(()), &[101]);
+    let accepted = ran(Ok(()), &[101]);
     let other_bytes = basis_after(first(1), &ran(Ok(()), &[102]));
-    let other_attempt = basis_after((TaskId(1), attempt_no(1, 2)), &counted);
+    let other_attempt = basis_after((TaskId(1), attempt_no(1, 2)), &accepted);
     for basis in [other_bytes, other_attempt, Basis::default()] {
         let (mut harness, site) = chain(3);
         harness.take_assigned(site);
-        harness.end(site, first(1), AttemptEnd::Ran(counted.clone()));
+        harness.end(site, first(1), AttemptEnd::Ran(accepted.clone()));
         let mut result = ran(Ok(()), &[]);
         Arc::make_mut(&mut result).basis = basis;
 
@@ -135,8 +138,8 @@ fn a_result_that_has_followed_another_run_is_discarded_and_runs_again() {
 
         assert_eq!(done(&harness), [1]);
         let summary = samples::summarize(&harness.take_frames(site));
-        let again = [2, 3].map(|task| (TaskId(task), attempt_no(1, 2)));
-        assert_eq!(summary.assigned, again);
+        let retries = [2, 3].map(|task| (TaskId(task), attempt_no(1, 2)));
+        assert_eq!(summary.assigned, retries);
         assert!(summary.cancelled.contains(&first(3)), "{summary:?}");
         assert!(harness.explain(2).concat().contains("discarded"));
     }
@@ -165,25 +168,25 @@ fn a_site_that_returns_late_adds_no_result_to_the_run_of_another_site() {
     harness.disconnect(lost);
     harness.advance(FOREMAN_GRACE);
     let other = harness.add_foreman("f2");
-    let again = harness.take_assigned(other);
-    let counted = ran(Ok(()), &[101]);
-    harness.end(other, again[0], AttemptEnd::Ran(counted.clone()));
+    let retries = harness.take_assigned(other);
+    let accepted = ran(Ok(()), &[101]);
+    harness.end(other, retries[0], AttemptEnd::Ran(accepted.clone()));
 
     let returned = harness.add_foreman("f1");
     let late = ran(Ok(()), &[102]);
     harness.end(returned, first(1), AttemptEnd::Ran(late.clone()));
-    let follower = success_after(first(1), &late);
-    harness.end(returned, first(2), AttemptEnd::Ran(follower));
+    let successor_result = success_after(first(1), &late);
+    harness.end(returned, first(2), AttemptEnd::Ran(successor_result));
 
     assert_eq!(done(&harness), [1]);
-    let follower = success_after(again[0], &counted);
-    harness.end(other, again[1], AttemptEnd::Ran(follower));
+    let successor_result = success_after(retries[0], &accepted);
+    harness.end(other, retries[1], AttemptEnd::Ran(successor_result));
     assert_eq!(done(&harness), [1, 2]);
 }
 
 #[test]
 fn a_restarted_master_adopts_leases_ahead_and_still_checks_their_results() {
-    for is_right in [true, false] {
+    for has_valid_basis in [true, false] {
         let (mut harness, site) = chain(3);
         let held = harness.take_assigned(site);
         let mut harness = harness.restart();
@@ -194,30 +197,31 @@ fn a_restarted_master_adopts_leases_ahead_and_still_checks_their_results() {
         assert_eq!(samples::summarize(&harness.take_frames(site)).assigned, []);
 
         harness.finish(site, first(1), &[101]);
-        let followed = ran(Ok(()), &[if is_right { 101 } else { 102 }]);
-        let result = success_after(first(1), &followed);
+        let predecessor_result = ran(Ok(()), &[if has_valid_basis { 101 } else { 102 }]);
+        let result = success_after(first(1), &predecessor_result);
         harness.end(site, first(2), AttemptEnd::Ran(result));
 
-        assert_eq!(done(&harness).contains(&2), is_right);
+        assert_eq!(done(&harness).contains(&2), has_valid_basis);
     }
 }
 
-/// The site will read the cancellation, and never report the attempt.
+/// Adopting it would hang the task, because the site will read the cancellation and never report
+/// the attempt.
 #[test]
 fn a_successor_that_was_cancelled_is_not_adopted_when_its_site_lists_it_again() {
     let (mut harness, site) = chain(2);
     harness.take_assigned(site);
     harness.lose(site, first(1), Loss::Evicted);
-    let again = harness.take_assigned(site);
-    harness.succeed(site, again[0]);
-    harness.lose(site, again[1], Loss::Evicted);
+    let retries = harness.take_assigned(site);
+    harness.succeed(site, retries[0]);
+    harness.lose(site, retries[1], Loss::Evicted);
     let last = harness.take_assigned(site)[0];
-    let mut listed = samples::inventory(&[first(2)], false);
-    listed.last = false;
-    listed.held[0].run_time = muster_proto::Span::secs(60);
-    listed.held[0].basis = basis_after(again[0], &ran(Ok(()), &[]));
+    let mut inventory = samples::inventory(&[first(2)], false);
+    inventory.last = false;
+    inventory.held[0].run_time = muster_proto::Span::secs(60);
+    inventory.held[0].basis = basis_after(retries[0], &ran(Ok(()), &[]));
 
-    harness.receive(site, listed);
+    harness.receive(site, inventory);
     harness.tick();
 
     assert_eq!(cancelled(&harness.take_frames(site)), [first(2)]);
@@ -245,9 +249,9 @@ fn a_cancelled_step_is_taken_from_its_site_with_those_after_it() {
 
     harness.cancel(user, &[(2, 2)]);
 
-    let mut taken = cancelled(&harness.take_frames(site));
-    taken.sort_unstable();
-    assert_eq!(taken, [first(2), first(3)]);
+    let mut cancelled_attempts = cancelled(&harness.take_frames(site));
+    cancelled_attempts.sort_unstable();
+    assert_eq!(cancelled_attempts, [first(2), first(3)]);
     harness.succeed(site, first(1));
     assert_eq!(done(&harness), [1]);
     assert_eq!(harness.take_assigned(site), []);
@@ -315,8 +319,8 @@ fn a_task_whose_predecessors_are_at_two_sites_waits_until_one_site_has_the_rest(
 
 #[test]
 fn a_worker_or_a_foreman_of_an_earlier_release_gets_no_lease_ahead() {
-    let earlier = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
-    for (role, capabilities) in [(Role::Foreman, earlier), (Role::Worker, Capabilities::ALL)] {
+    let old_capabilities = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
+    for (role, capabilities) in [(Role::Foreman, old_capabilities), (Role::Worker, Capabilities::ALL)] {
         let mut harness = Harness::new();
         harness.submit_tasks(template(0), 1);
         submit_after(&mut harness, template(0), 1, 1, Succeeded);

@@ -1,4 +1,5 @@
-//! Delivered outputs stay for later tasks, within limits.
+//! Tests for the output cache, which keeps delivered outputs for later tasks, within size and age
+//! limits.
 
 use muster_proto::limits::{DISK_BLOCK_BYTES, OUTPUT_CACHE_AGE_MAX, UNNEEDED_GRACE};
 use muster_proto::machine::FetchResult;

@@ -1,4 +1,5 @@
-//! Limits of the tasks of one submit: how many run at once, and how fast they start.
+//! Tests for a submit's limits on how many of its tasks run at once and on the interval between
+//! their starts. `first(n)` is the first attempt at task `n`.
 
 use muster_proto::machine::Input;
 use muster_proto::reason::WaitCause;
@@ -28,7 +29,7 @@ fn tasks_of_a_submit_start_at_intervals() {
     harness.submit_tasks(template(0), 1);
     assert_eq!(assigned(&mut harness, worker), [1, 4]);
     assert_eq!(harness.wait_cause(2), Some(WaitCause::Paced));
-    // The first task waits for its files or a slot: the interval begins with its start.
+    // The interval begins when the first task starts, not when it is assigned.
     harness.advance(Span::secs(60));
     assert_eq!(assigned(&mut harness, worker), []);
     harness.start(worker, &[first(1)]);
@@ -76,12 +77,12 @@ fn only_waiting_tasks_are_cancelled_if_that_is_wanted() {
 
 #[test]
 fn the_interval_begins_when_a_result_or_a_lost_link_overtakes_the_report_of_a_start() {
-    for is_cut in [false, true] {
+    for is_disconnected in [false, true] {
         let mut harness = Harness::new();
         let (slow, other) = (harness.add_worker("w1", 1), harness.add_worker("w2", 1));
         harness.submit_tasks(spaced(), 2);
         harness.now = harness.now + Span::secs(60);
-        if is_cut {
+        if is_disconnected {
             harness.disconnect(slow);
         } else {
             harness.offer(slow, 0);
@@ -116,12 +117,12 @@ fn the_interval_holds_for_the_next_template_of_a_submit() {
 
 #[test]
 fn a_speculative_run_at_a_site_counts_for_the_limit() {
-    for (most, is_permitted) in [(1, false), (2, true)] {
+    for (running_max, is_permitted) in [(1, false), (2, true)] {
         let mut harness = Harness::new();
         let site = harness.add_foreman("f1");
         harness.submit_tasks(
             Template {
-                running_max: Some(most),
+                running_max: Some(running_max),
                 ..template(0)
             },
             2,

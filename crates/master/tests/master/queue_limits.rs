@@ -1,4 +1,4 @@
-//! The limits of a master's memory and disk.
+//! Tests that the master limits its queue, and deletes input files when they are no longer needed.
 
 use muster_proto::limits::{ANNOUNCED_GRACE, UNNEEDED_GRACE};
 use muster_proto::machine::Input;

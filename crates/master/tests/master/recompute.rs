@@ -1,4 +1,6 @@
-//! Site outputs that are lost and computed again.
+//! Tests for recomputing lost site outputs, which are files that a task left at its site for later
+//! tasks. In most tests, task 1 produced the file, task 2 reads it, and task 3 is the master's
+//! rerun of task 1.
 
 use muster_master::MasterEvent;
 use muster_proto::limits::{FOREMAN_GRACE, SESSIONS_MAX, SITE_OUTPUT_GRACE, UNNEEDED_GRACE};
@@ -10,28 +12,28 @@ use muster_proto::{AttemptNo, LinkId, RelPath, Role, Span, TaskId};
 use crate::harness::{Harness, attempt_no, digest, file, peer, template};
 use crate::site_outputs::{SITE_OUTPUT, retentions};
 
-/// A master whose foreman has lost the output of task 1, which task 2 needs. The recomputation is leased to the other
-/// foreman.
+/// Returns a master whose foreman has lost the output of task 1, the link to a second foreman, and
+/// the recomputation that is leased to that foreman.
 fn lost() -> (Harness, LinkId, (TaskId, AttemptNo)) {
-    let (mut harness, holder, other) = Harness::with_output();
+    let (mut harness, holder, other_site) = Harness::with_output();
     harness.offer(holder, 0);
     harness.submit_needing();
-    let needing = harness.take_assigned(other)[0];
+    let reader = harness.take_assigned(other_site)[0];
     harness.request_missing();
     harness.finish_fetch(holder, SITE_OUTPUT, FetchResult::Absent);
-    harness.fail_without_input(other, needing);
-    let repeat = harness.take_assigned(other)[0];
-    assert_eq!(repeat, (TaskId(3), attempt_no(1, 1)));
-    (harness, other, repeat)
+    harness.fail_without_input(other_site, reader);
+    let recomputation = harness.take_assigned(other_site)[0];
+    assert_eq!(recomputation, (TaskId(3), attempt_no(1, 1)));
+    (harness, other_site, recomputation)
 }
 
 #[test]
 fn a_lost_site_output_is_recomputed_before_the_task_that_needs_it_runs() {
-    let (mut harness, other, repeat) = lost();
-    let told = harness.explain(2).concat();
+    let (mut harness, other_site, recomputation) = lost();
+    let explanation = harness.explain(2).concat();
     assert!(
-        told.contains("input in was lost and is computed again"),
-        "{told}"
+        explanation.contains("input in was lost and is computed again"),
+        "{explanation}"
     );
     assert_eq!(
         harness.status().notes.len(),
@@ -39,12 +41,12 @@ fn a_lost_site_output_is_recomputed_before_the_task_that_needs_it_runs() {
         "{:?}",
         harness.status().notes
     );
-    harness.finish(other, repeat, &[SITE_OUTPUT]);
+    harness.finish(other_site, recomputation, &[SITE_OUTPUT]);
     assert_eq!(
-        harness.take_assigned(other),
+        harness.take_assigned(other_site),
         [(TaskId(2), attempt_no(1, 2))]
     );
-    harness.succeed(other, (TaskId(2), attempt_no(1, 2)));
+    harness.succeed(other_site, (TaskId(2), attempt_no(1, 2)));
     let counts = harness.counts();
     assert_eq!(
         (counts.submitted, counts.delivered, counts.undelivered),
@@ -56,28 +58,28 @@ fn a_lost_site_output_is_recomputed_before_the_task_that_needs_it_runs() {
 fn a_recomputation_survives_a_restart() {
     let (harness, _, _) = lost();
     let mut harness = harness.restart();
-    let other = harness.add_foreman("f1");
+    let other_site = harness.add_foreman("f1");
     harness.advance(Span::secs(61));
-    let needing = harness.take_assigned(other)[0];
-    harness.fail_without_input(other, needing);
-    let repeat = harness.take_assigned(other)[0];
-    assert_eq!((needing.0, repeat.0), (TaskId(2), TaskId(3)));
-    harness.finish(other, repeat, &[SITE_OUTPUT]);
-    assert_eq!(harness.take_assigned(other)[0].0, TaskId(2));
+    let reader = harness.take_assigned(other_site)[0];
+    harness.fail_without_input(other_site, reader);
+    let recomputation = harness.take_assigned(other_site)[0];
+    assert_eq!((reader.0, recomputation.0), (TaskId(2), TaskId(3)));
+    harness.finish(other_site, recomputation, &[SITE_OUTPUT]);
+    assert_eq!(harness.take_assigned(other_site)[0].0, TaskId(2));
 }
 
 #[test]
 fn a_recomputation_goes_to_the_head_of_the_queue() {
-    let (mut harness, holder, other) = Harness::with_output();
+    let (mut harness, holder, other_site) = Harness::with_output();
     harness.offer(holder, 0);
     harness.submit_needing();
     harness.submit_tasks(template(0), 3);
-    let needing = harness.take_assigned(other)[0];
+    let reader = harness.take_assigned(other_site)[0];
     harness.request_missing();
     harness.finish_fetch(holder, SITE_OUTPUT, FetchResult::Absent);
-    harness.fail_without_input(other, needing);
+    harness.fail_without_input(other_site, reader);
     assert_eq!(
-        harness.take_assigned(other)[0].0,
+        harness.take_assigned(other_site)[0].0,
         TaskId(6),
         "the last that was submitted"
     );
@@ -108,63 +110,63 @@ fn recomputations_of_equal_tasks_share_a_template() {
 
 #[test]
 fn an_output_that_comes_out_different_is_not_recomputed_again() {
-    let (mut harness, other, repeat) = lost();
-    harness.finish(other, repeat, &[SITE_OUTPUT + 1]);
-    let needing = harness.take_assigned(other)[0];
+    let (mut harness, other_site, recomputation) = lost();
+    harness.finish(other_site, recomputation, &[SITE_OUTPUT + 1]);
+    let reader = harness.take_assigned(other_site)[0];
     harness.request_missing();
-    harness.fail_without_input(other, needing);
+    harness.fail_without_input(other_site, reader);
     let last = harness.outcomes().pop().map(|outcome| outcome.task);
     assert_eq!(last, Some(TaskId(2)), "it fails by the input's name");
 }
 
 #[test]
 fn a_task_waits_for_a_disconnected_site_if_recomputing_fails() {
-    let (mut harness, holder, other) = Harness::with_output();
+    let (mut harness, holder, other_site) = Harness::with_output();
     harness.disconnect(holder);
     harness.submit_needing();
-    let needing = harness.take_assigned(other)[0];
-    harness.fail_without_input(other, needing);
+    let reader = harness.take_assigned(other_site)[0];
+    harness.fail_without_input(other_site, reader);
     harness.advance(FOREMAN_GRACE);
-    let repeat = harness.take_assigned(other)[0];
-    harness.fail(other, repeat);
-    let needing = harness.take_assigned(other)[0];
-    harness.fail_without_input(other, needing);
+    let recomputation = harness.take_assigned(other_site)[0];
+    harness.fail(other_site, recomputation);
+    let reader = harness.take_assigned(other_site)[0];
+    harness.fail_without_input(other_site, reader);
     harness.advance(Span::secs(3_600));
-    assert_eq!(harness.take_assigned(other), []);
+    assert_eq!(harness.take_assigned(other_site), []);
     let holder = harness.add_foreman("f2");
     assert_eq!(harness.take_assigned(holder)[0].0, TaskId(2));
 }
 
 #[test]
 fn m14_a_task_that_names_lost_contents_fails_if_recomputing_gives_others() {
-    let (mut harness, holder, other) = Harness::with_output();
+    let (mut harness, holder, other_site) = Harness::with_output();
     harness.disconnect(holder);
     harness.submit_needing();
-    let needing = harness.take_assigned(other)[0];
-    harness.fail_without_input(other, needing);
+    let reader = harness.take_assigned(other_site)[0];
+    harness.fail_without_input(other_site, reader);
     harness.advance(FOREMAN_GRACE);
-    let repeat = harness.take_assigned(other)[0];
-    harness.finish(other, repeat, &[SITE_OUTPUT + 1]);
-    let needing = harness.take_assigned(other)[0];
-    harness.fail_without_input(other, needing);
+    let recomputation = harness.take_assigned(other_site)[0];
+    harness.finish(other_site, recomputation, &[SITE_OUTPUT + 1]);
+    let reader = harness.take_assigned(other_site)[0];
+    harness.fail_without_input(other_site, reader);
     let outcome = harness.outcomes().pop().expect("an outcome");
     assert_eq!((outcome.task, outcome.is_done()), (TaskId(2), false));
 }
 
 #[test]
 fn a_disconnected_site_is_awaited_as_long_as_recomputing_would_take() {
-    let (mut harness, holder, other) = Harness::with_output();
+    let (mut harness, holder, other_site) = Harness::with_output();
     harness.take_frames(holder);
     harness.disconnect(holder);
     harness.submit_needing();
-    let needing = harness.take_assigned(other)[0];
-    harness.fail_without_input(other, needing);
+    let reader = harness.take_assigned(other_site)[0];
+    harness.fail_without_input(other_site, reader);
     harness.advance(Span(FOREMAN_GRACE.0 - 1));
-    assert_eq!(harness.take_assigned(other), []);
+    assert_eq!(harness.take_assigned(other_site), []);
     harness.advance(Span(1));
-    let repeat = harness.take_assigned(other)[0];
-    harness.finish(other, repeat, &[SITE_OUTPUT]);
-    assert_eq!(harness.take_assigned(other)[0].0, TaskId(2));
+    let recomputation = harness.take_assigned(other_site)[0];
+    harness.finish(other_site, recomputation, &[SITE_OUTPUT]);
+    assert_eq!(harness.take_assigned(other_site)[0].0, TaskId(2));
     let holder = harness.add_foreman("f2");
     harness.tick();
     assert_eq!(
@@ -175,61 +177,61 @@ fn a_disconnected_site_is_awaited_as_long_as_recomputing_would_take() {
 
 #[test]
 fn the_wait_for_a_site_counts_from_its_disconnect() {
-    let (mut harness, holder, other) = Harness::with_output();
+    let (mut harness, holder, other_site) = Harness::with_output();
     harness.disconnect(holder);
     harness.advance(FOREMAN_GRACE);
     harness.submit_needing();
-    let needing = harness.take_assigned(other)[0];
+    let reader = harness.take_assigned(other_site)[0];
 
-    harness.fail_without_input(other, needing);
+    harness.fail_without_input(other_site, reader);
 
-    assert_eq!(harness.take_assigned(other)[0].0, TaskId(3), "the repeat");
+    assert_eq!(harness.take_assigned(other_site)[0].0, TaskId(3), "the repeat");
 }
 
 #[test]
 fn a_site_that_disconnects_during_a_fetch_is_awaited() {
-    let (mut harness, holder, other) = Harness::with_output();
+    let (mut harness, holder, other_site) = Harness::with_output();
     harness.offer(holder, 0);
     harness.submit_needing();
-    let needing = harness.take_assigned(other)[0];
-    harness.fail_without_input(other, needing);
+    let reader = harness.take_assigned(other_site)[0];
+    harness.fail_without_input(other_site, reader);
     assert_eq!(
         harness.fetches.last(),
         Some(&(holder, digest(SITE_OUTPUT), 10))
     );
     harness.disconnect(holder);
     harness.advance(FOREMAN_GRACE);
-    assert_eq!(harness.take_assigned(other)[0].0, TaskId(3), "the repeat");
+    assert_eq!(harness.take_assigned(other_site)[0].0, TaskId(3), "the repeat");
 }
 
 #[test]
 fn a_task_that_waits_for_a_site_takes_an_equal_output_of_another() {
-    let (mut harness, holder, other) = Harness::with_output();
+    let (mut harness, holder, other_site) = Harness::with_output();
     harness.disconnect(holder);
     harness.submit_needing();
-    let needing = harness.take_assigned(other)[0];
-    harness.fail_without_input(other, needing);
+    let reader = harness.take_assigned(other_site)[0];
+    harness.fail_without_input(other_site, reader);
     harness.submit_tasks(template(0), 1);
-    let alike = harness.take_assigned(other)[0];
-    harness.finish(other, alike, &[SITE_OUTPUT]);
-    assert_eq!(harness.take_assigned(other)[0].0, needing.0);
+    let same_output_task = harness.take_assigned(other_site)[0];
+    harness.finish(other_site, same_output_task, &[SITE_OUTPUT]);
+    assert_eq!(harness.take_assigned(other_site)[0].0, reader.0);
 }
 
 #[test]
 fn a_late_result_that_passes_on_the_awaited_input_leaves_no_lease() {
-    let (mut harness, holder, other) = Harness::with_output();
+    let (mut harness, holder, other_site) = Harness::with_output();
     harness.disconnect(holder);
     harness.submit_needing();
-    let needing = harness.take_assigned(other)[0];
-    harness.fail_without_input(other, needing);
+    let reader = harness.take_assigned(other_site)[0];
+    harness.fail_without_input(other_site, reader);
 
-    harness.finish(other, needing, &[SITE_OUTPUT]);
+    harness.finish(other_site, reader, &[SITE_OUTPUT]);
 
     assert_eq!(
         harness.outcomes().pop().map(|outcome| outcome.task),
         Some(TaskId(2))
     );
-    assert_eq!(harness.take_assigned(other), []);
+    assert_eq!(harness.take_assigned(other_site), []);
     assert_eq!(harness.counts().leased, 0);
 }
 
@@ -239,27 +241,27 @@ fn an_output_that_the_master_has_lost_is_recomputed() {
     harness.finish(worker, attempt, &[SITE_OUTPUT]);
     harness.finish_fetch(worker, SITE_OUTPUT, FetchResult::Stored);
     harness.submit_needing();
-    let needing = harness.take_assigned(worker)[0];
+    let reader = harness.take_assigned(worker)[0];
     harness.request_missing();
-    harness.fail_without_input(worker, needing);
-    let repeat = harness.take_assigned(worker)[0];
-    harness.finish(worker, repeat, &[SITE_OUTPUT]);
+    harness.fail_without_input(worker, reader);
+    let recomputation = harness.take_assigned(worker)[0];
+    harness.finish(worker, recomputation, &[SITE_OUTPUT]);
     harness.finish_fetch(worker, SITE_OUTPUT, FetchResult::Stored);
-    assert_eq!(harness.take_assigned(worker)[0].0, needing.0);
+    assert_eq!(harness.take_assigned(worker)[0].0, reader.0);
 }
 
 #[test]
 fn a_watcher_of_all_tasks_learns_of_the_end_after_a_recomputation() {
-    let (mut harness, other, repeat) = lost();
+    let (mut harness, other_site, recomputation) = lost();
     let user = harness.add_user();
     harness.watch(user, &[(1, u64::MAX)]);
     harness.take_frames(user);
-    harness.finish(other, repeat, &[SITE_OUTPUT]);
-    let needing = harness.take_assigned(other)[0];
-    harness.succeed(other, needing);
+    harness.finish(other_site, recomputation, &[SITE_OUTPUT]);
+    let reader = harness.take_assigned(other_site)[0];
+    harness.succeed(other_site, reader);
     harness.deliver(user, &[2]);
-    let ends = |frame: &Frame| matches!(frame, Frame::Outcomes(news) if news.open == 0);
-    assert!(harness.take_frames(user).iter().any(ends));
+    let is_final_frame = |frame: &Frame| matches!(frame, Frame::Outcomes(news) if news.open == 0);
+    assert!(harness.take_frames(user).iter().any(is_final_frame));
 }
 
 #[test]
@@ -270,9 +272,9 @@ fn the_inputs_of_a_task_are_kept_as_long_as_its_site_outputs() {
         file: file(1),
         kind: InputKind::Data,
     };
-    let mut made = template(0);
-    made.inputs.push(input);
-    harness.submit_tasks(made, 1);
+    let mut producer_template = template(0);
+    producer_template.inputs.push(input);
+    harness.submit_tasks(producer_template, 1);
     let holder = harness.add_foreman("f1");
     let attempt = harness.take_assigned(holder)[0];
     harness.finish(holder, attempt, &[SITE_OUTPUT]);

@@ -1,4 +1,6 @@
-//! A master deals reserves to its sites, and reconciles them after a disconnection (F8).
+//! Tests for reserves: waiting tasks that a site may start while the master is unreachable
+//! (guarantee F8). The master distributes them among its sites, and reconciles them after a
+//! reconnect. `first(n)` is the first attempt at task `n`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -219,7 +221,7 @@ fn a_masters_own_sleep_does_not_use_up_the_grace_of_a_site() {
     assert_eq!(harness.counts().leased, 1);
 }
 
-/// A foreman with one slot, as the master's frames describe it.
+/// A fake one-slot foreman that tracks its leases and its reserve from the master's frames.
 #[derive(Default)]
 struct Site {
     link: LinkId,
@@ -259,7 +261,7 @@ impl Site {
         self.update(harness);
     }
 
-    /// Lets the master plan, and then reads its frames.
+    /// Waits for the master to update the reserves, and then reads its frames.
     fn update(&mut self, harness: &mut Harness) {
         harness.tick();
         harness.advance(Span::secs(1));
@@ -299,7 +301,7 @@ impl Site {
     }
 }
 
-/// Returns two sites that share ten tasks, each with an input of its own.
+/// Returns a master with ten tasks, each with a different input, and two sites that share them.
 fn two_sites() -> (Harness, Site, Site) {
     let mut harness = Harness::new();
     let [mut north, mut south] = ["north", "south"].map(|name| Site::new(&mut harness, name));

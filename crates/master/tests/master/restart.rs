@@ -1,4 +1,6 @@
-//! A master that restarts on its journal.
+//! Tests of a master that restarts from its journal. Each start has a new *epoch*, and
+//! `attempt_no(e, n)` is attempt `n` of epoch `e`. A *lessee* is a child that may hold leases. The
+//! restarted master waits for each lessee's *inventory*, the list of attempts that it still holds.
 
 use muster_master::MasterEvent;
 use muster_proto::limits::FOREMAN_GRACE;
@@ -94,11 +96,11 @@ fn a_lessee_that_never_comes_is_awaited_once() {
             .contains(&MasterEvent::Cleared(peer(Role::Foreman, "f1")))
     );
     let mut harness = harness.restart();
-    let again = harness.connect(&peer(Role::Worker, "w1"));
-    harness.offer(again, 8);
-    harness.list_held(again, &[]);
+    let reconnected = harness.connect(&peer(Role::Worker, "w1"));
+    harness.offer(reconnected, 8);
+    harness.list_held(reconnected, &[]);
     assert_eq!(
-        harness.take_assigned(again).len(),
+        harness.take_assigned(reconnected).len(),
         2,
         "the next start waits for w1 alone"
     );
@@ -129,8 +131,8 @@ fn result_held_during_a_restart_is_accepted() {
     harness.list_held(foreman, &[]);
     harness.tick();
     assert_eq!(harness.outcomes().len(), 1);
-    let said = harness.take_frames(foreman);
-    assert_eq!(acked(&said), [attempt]);
+    let frames = harness.take_frames(foreman);
+    assert_eq!(acked(&frames), [attempt]);
     assert_eq!(harness.status().losses, []);
 }
 
@@ -209,13 +211,13 @@ fn an_outcome_survives_restarts_and_is_made_once() {
     harness.list_held(worker, &[]);
     harness.tick();
     assert_eq!(harness.outcomes().len(), 1);
-    let said = harness.take_frames(worker);
+    let frames = harness.take_frames(worker);
     assert_eq!(
-        acked(&said),
+        acked(&frames),
         [attempt],
         "the acknowledgement was lost with the process, so it comes again"
     );
-    assert!(!said.iter().any(|frame| matches!(frame, Frame::Assign(_))));
+    assert!(!frames.iter().any(|frame| matches!(frame, Frame::Assign(_))));
 }
 
 #[test]

@@ -1,4 +1,6 @@
-//! Reports: each task gets one outcome, however often and late its results come.
+//! Tests of how the master handles reported results. Each task must get exactly one outcome, even
+//! if results are duplicated or late. Also covers retries, and aborting unusually slow attempts
+//! (stragglers).
 
 use muster_proto::limits::{LOSSES_PER_TASK_MAX, WORKER_GRACE};
 use muster_proto::machine::FetchResult;
@@ -17,14 +19,14 @@ fn a_result_is_acknowledged_only_after_it_is_durable() {
     let (mut harness, worker, attempt) = Harness::with_attempt();
     harness.succeed(worker, attempt);
     assert_eq!(harness.outcomes().len(), 1);
-    let said = harness.take_gated_frames(worker);
-    let (ack, behind) = said
+    let frames = harness.take_gated_frames(worker);
+    let (ack, gate_lsn) = frames
         .iter()
         .find(|(frame, _)| matches!(frame, Frame::Ack(_)))
         .expect("an acknowledgement");
     assert_eq!(acked(std::slice::from_ref(ack)), [attempt]);
     assert_eq!(
-        *behind,
+        *gate_lsn,
         harness.lsn(),
         "the outcome's record is the last, and the gate waits for it"
     );
@@ -66,41 +68,41 @@ fn duplicate_report_in_a_frame_is_accepted_once() {
 
 #[test]
 fn late_success_is_accepted_and_cancels_the_newer_attempt() {
-    let (mut harness, first, early) = Harness::with_attempt();
+    let (mut harness, first, old_attempt) = Harness::with_attempt();
     harness.disconnect(first);
     harness.advance(WORKER_GRACE);
     let second = harness.add_worker("w2", 1);
-    let late = harness.take_assigned(second)[0];
-    assert_eq!((early.1, late.1), (attempt_no(1, 1), attempt_no(1, 2)));
+    let new_attempt = harness.take_assigned(second)[0];
+    assert_eq!((old_attempt.1, new_attempt.1), (attempt_no(1, 1), attempt_no(1, 2)));
 
     let first = harness.connect(&peer(Role::Worker, "w1"));
-    harness.succeed(first, early);
+    harness.succeed(first, old_attempt);
     assert_eq!(harness.outcomes().len(), 1);
     assert_eq!(
         cancelled(&harness.take_frames(second)),
-        [late],
+        [new_attempt],
         "the second attempt is not needed"
     );
-    harness.succeed(second, late);
+    harness.succeed(second, new_attempt);
     assert_eq!(harness.outcomes().len(), 1, "each task has one outcome");
     assert_eq!(
         acked(&harness.take_frames(second)),
-        [late],
+        [new_attempt],
         "and a child may drop its result"
     );
 }
 
 #[test]
 fn a_late_failure_does_not_end_a_task_that_runs_elsewhere() {
-    let (mut harness, first, early) = Harness::with_attempt();
+    let (mut harness, first, old_attempt) = Harness::with_attempt();
     harness.disconnect(first);
     harness.advance(WORKER_GRACE);
     let second = harness.add_worker("w2", 1);
-    let late = harness.take_assigned(second)[0];
+    let new_attempt = harness.take_assigned(second)[0];
     let first = harness.connect(&peer(Role::Worker, "w1"));
-    harness.fail(first, early);
+    harness.fail(first, old_attempt);
     assert_eq!(harness.outcomes().len(), 0);
-    harness.succeed(second, late);
+    harness.succeed(second, new_attempt);
     assert!(harness.outcomes()[0].is_done());
 }
 
@@ -110,16 +112,16 @@ fn the_result_of_an_attempt_that_was_never_made_is_ignored() {
     harness.submit_tasks(template(0), 2);
     let worker = harness.add_worker("w1", 1);
     harness.take_assigned(worker);
-    for made_up in [
+    for unknown_attempt in [
         (TaskId(2), attempt_no(1, 1)),
         (T1, attempt_no(1, 2)),
         (T1, attempt_no(9, 1)),
         (TaskId(7), attempt_no(1, 1)),
     ] {
-        harness.succeed(worker, made_up);
+        harness.succeed(worker, unknown_attempt);
         assert_eq!(
             acked(&harness.take_frames(worker)),
-            [made_up],
+            [unknown_attempt],
             "it may be dropped"
         );
     }
@@ -202,19 +204,19 @@ fn a_file_of_a_lost_attempt_does_not_complete_the_next() {
     let (mut harness, worker, attempt) = Harness::with_attempt();
     harness.finish(worker, attempt, &[1, 2]);
     harness.finish_fetch(worker, 1, FetchResult::Absent);
-    let said = harness.take_frames(worker);
+    let frames = harness.take_frames(worker);
     assert_eq!(
-        cancelled(&said),
+        cancelled(&frames),
         [attempt],
         "its holder may drop the result"
     );
-    let again = (T1, attempt_no(1, 2));
+    let retry = (T1, attempt_no(1, 2));
     assert!(
-        said.iter().any(|frame| matches!(frame, Frame::Assign(_))),
+        frames.iter().any(|frame| matches!(frame, Frame::Assign(_))),
         "the only worker gets it again"
     );
-    harness.finish(worker, again, &[2, 3]);
-    // The fetch of file 2 began for the first attempt. It provides one of the second's two files.
+    harness.finish(worker, retry, &[2, 3]);
+    // The fetch of file 2 began for the first attempt, and also counts for the second.
     harness.finish_fetch(worker, 2, FetchResult::Stored);
     assert_eq!(harness.outcomes().len(), 0);
     harness.finish_fetch(worker, 3, FetchResult::Stored);
@@ -237,24 +239,24 @@ fn a_file_is_fetched_three_times_before_the_task_is_tried_again() {
 #[test]
 fn a_child_cannot_mark_the_lease_of_another_as_started() {
     let mut harness = Harness::new();
-    let mut watched = template(0);
-    watched.policy.fast_abort_percent = Some(150);
-    harness.submit_tasks(watched, 12);
-    let good = harness.add_worker("w1", 12);
+    let mut fast_abort_template = template(0);
+    fast_abort_template.policy.fast_abort_percent = Some(150);
+    harness.submit_tasks(fast_abort_template, 12);
+    let holder = harness.add_worker("w1", 12);
     let other = harness.add_worker("w2", 2);
-    let attempts = harness.take_assigned(good);
-    let (kept, quick) = attempts.split_at(2);
+    let attempts = harness.take_assigned(holder);
+    let (unfinished, quick) = attempts.split_at(2);
     for attempt in quick {
-        harness.succeed(good, *attempt);
+        harness.succeed(holder, *attempt);
     }
-    harness.start(other, kept);
+    harness.start(other, unfinished);
     harness.advance(Span::secs(60));
     assert_eq!(
         harness.status().losses,
         [],
         "neither was said to run by who holds it"
     );
-    harness.start(good, kept);
+    harness.start(holder, unfinished);
     harness.advance(Span::secs(60));
     assert_eq!(
         harness.status().losses,
@@ -278,9 +280,9 @@ fn a_straggler_gets_more_time_with_each_abort() {
     harness.start(worker, slow);
     harness.advance(Span::millis(1_600));
     assert_eq!(aborts(&mut harness), 1);
-    let again = harness.take_assigned(other);
-    harness.start(other, &again);
-    // The mean is the category's total run time, divided by the number of completed runs.
+    let retry = harness.take_assigned(other);
+    harness.start(other, &retry);
+    // The limit is now about 3.5 s, because the mean includes the aborted run's time.
     harness.advance(Span::millis(3_300));
     assert_eq!(aborts(&mut harness), 1, "it is given more time than before");
     harness.advance(Span::millis(300));
@@ -301,13 +303,13 @@ fn an_aborted_straggler_is_not_adopted_from_an_inventory_sent_before_its_cancell
     assert_eq!(cancelled(&harness.take_frames(worker)), [*slow]);
     harness.offer(worker, 11);
     harness.list_held(worker, &[*slow]);
-    let again = (slow.0, attempt_no(1, 2));
+    let retry = (slow.0, attempt_no(1, 2));
     assert_eq!(
         harness.take_assigned(other),
-        [again],
+        [retry],
         "the worker drops what it was told to end and says no more of it"
     );
-    harness.succeed(other, again);
+    harness.succeed(other, retry);
     assert_eq!(harness.outcomes().len(), 11);
 }
 
@@ -315,9 +317,9 @@ fn an_aborted_straggler_is_not_adopted_from_an_inventory_sent_before_its_cancell
 /// takes 1.5 times as long as others of its category.
 fn eleven_with_fast_abort() -> (Harness, LinkId, LinkId, Vec<(TaskId, AttemptNo)>) {
     let mut harness = Harness::new();
-    let mut watched = template(0);
-    watched.policy.fast_abort_percent = Some(150);
-    harness.submit_tasks(watched, 11);
+    let mut fast_abort_template = template(0);
+    fast_abort_template.policy.fast_abort_percent = Some(150);
+    harness.submit_tasks(fast_abort_template, 11);
     let worker = harness.add_worker("w1", 11);
     let attempts = harness.take_assigned(worker);
     let other = harness.add_worker("w2", 1);
@@ -353,13 +355,13 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
             reserve: None,
         },
     );
-    let too_much = || Failure::Exhausted {
+    let out_of_memory = || Failure::Exhausted {
         resource: Resource::Memory,
         measured: 120,
         limit: 100,
     };
     let first = harness.take_assigned(worker)[0];
-    harness.end(worker, first, AttemptEnd::Ran(ran(Err(too_much()), &[])));
+    harness.end(worker, first, AttemptEnd::Ran(ran(Err(out_of_memory()), &[])));
     let frames = harness.take_frames(worker);
     let assigned = frames.iter().find_map(|frame| match frame {
         Frame::Assign(assign) => assign.templates.first().cloned(),
@@ -371,7 +373,7 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
         "as much as a worker has"
     );
     let second = (first.0, attempt_no(1, 2));
-    harness.end(worker, second, AttemptEnd::Ran(ran(Err(too_much()), &[])));
+    harness.end(worker, second, AttemptEnd::Ran(ran(Err(out_of_memory()), &[])));
     let outcomes = harness.outcomes();
     assert_eq!((outcomes.len(), outcomes[0].attempts), (1, 2));
 }

@@ -1,4 +1,4 @@
-//! Failed tasks that run again.
+//! Tests for retrying failed tasks under new numbers, and for how long the master keeps them.
 
 use muster_proto::limits::{FAILED_TASK_AGE_MAX, UNNEEDED_GRACE};
 use muster_proto::machine::FetchResult;

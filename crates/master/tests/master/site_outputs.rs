@@ -1,4 +1,5 @@
-//! Outputs that stay at their site.
+//! Tests for site outputs: files that the foreman retains at the site that produced them, instead
+//! of sending them to the master.
 
 use muster_master::MasterEvent;
 use muster_proto::limits::{FOREMAN_GRACE, SITE_OUTPUT_GRACE, UNNEEDED_GRACE};
@@ -10,7 +11,7 @@ use muster_proto::{LinkId, RelPath, Role, Span, TaskId};
 
 use crate::harness::{Harness, TaskAttempt, attempt_no, digest, file, peer, ran, template};
 
-/// An output that stays at its site.
+/// The number of a sample file that is reported as a site output.
 pub const SITE_OUTPUT: u8 = 107;
 
 impl Harness {
@@ -22,7 +23,8 @@ impl Harness {
         link
     }
 
-    /// A master with two foremen. The second has run a task whose output stays there, and its outcome is delivered.
+    /// Returns a master and the links to two foremen. The first link's foreman has run task 1 and
+    /// holds its site output. The task's outcome is delivered.
     pub fn with_output() -> (Harness, LinkId, LinkId) {
         let mut harness = Harness::new();
         harness.submit_tasks(template(0), 1);
@@ -36,7 +38,7 @@ impl Harness {
         (harness, holder, other)
     }
 
-    /// Submits a task that needs the output.
+    /// Submits a task that reads `SITE_OUTPUT`.
     pub fn submit_needing(&mut self) {
         let user = self.add_user();
         let input = InputFile {
@@ -75,22 +77,23 @@ impl Harness {
     }
 }
 
-/// The retentions of the output that a child was sent, and whether each came before an acknowledgement.
+/// Returns the retention instructions for `SITE_OUTPUT` in `frames`, each with whether it came
+/// before an acknowledgement.
 pub fn retentions(frames: &[Frame]) -> Vec<(Retention, bool)> {
     let acked = frames
         .iter()
         .position(|frame| matches!(frame, Frame::Ack(_)));
-    let told = frames.iter().enumerate().filter_map(|(at, frame)| {
-        let Frame::RetainFiles(stay) = frame else {
+    let instructions = frames.iter().enumerate().filter_map(|(index, frame)| {
+        let Frame::RetainFiles(retain) = frame else {
             return None;
         };
-        let [.., (about, retentions)] = stay.files[..] else {
-            panic!("{stay:?}")
+        let [.., (file_digest, retentions)] = retain.files[..] else {
+            panic!("{retain:?}")
         };
-        assert_eq!(about, digest(SITE_OUTPUT));
-        Some((retentions, acked.is_some_and(|acked| at < acked)))
+        assert_eq!(file_digest, digest(SITE_OUTPUT));
+        Some((retentions, acked.is_some_and(|acked| index < acked)))
     });
-    told.collect()
+    instructions.collect()
 }
 
 #[test]
@@ -106,12 +109,12 @@ fn a_task_that_lacks_its_input_waits_for_the_input_and_not_for_recovery() {
     harness.list_held(other, &[attempt]);
     harness.fail_without_input(other, attempt);
     harness.advance(FOREMAN_GRACE);
-    let again: Vec<TaskId> = harness
+    let reassigned: Vec<TaskId> = harness
         .take_assigned(other)
         .into_iter()
         .map(|(task, _)| task)
         .collect();
-    assert!(!again.contains(&attempt.0), "{again:?}");
+    assert!(!reassigned.contains(&attempt.0), "{reassigned:?}");
 }
 
 #[test]
@@ -150,14 +153,14 @@ fn a_site_output_is_not_fetched_and_is_retained_before_the_result_may_be_dropped
         retentions(&harness.take_frames(holder)),
         [(Retention::Kept, true)]
     );
-    let [.., MasterEvent::Kept(at, files), MasterEvent::Accounted(_)] = &harness.journal[..] else {
+    let [.., MasterEvent::Kept(keeper, files), MasterEvent::Accounted(_)] = &harness.journal[..] else {
         panic!("{:?}", harness.journal);
     };
     assert_eq!(
-        (at, &files[..]),
+        (keeper, &files[..]),
         (&peer(Role::Foreman, "f2"), &[file(SITE_OUTPUT)][..])
     );
-    // The acknowledgement was lost, and the report comes again.
+    // Repeat the report, as if the acknowledgement was lost.
     harness.finish(holder, attempt, &[1, SITE_OUTPUT]);
     assert_eq!(
         retentions(&harness.take_frames(holder)),
@@ -167,10 +170,10 @@ fn a_site_output_is_not_fetched_and_is_retained_before_the_result_may_be_dropped
 
 #[test]
 fn an_output_that_two_sites_have_made_stays_at_one_of_them() {
-    for is_away in [false, true] {
+    for is_holder_disconnected in [false, true] {
         let (mut harness, holder, other) = Harness::with_output();
         harness.take_frames(holder);
-        if is_away {
+        if is_holder_disconnected {
             harness.disconnect(holder);
         }
         // Submit enough tasks for every connected foreman to get one.
@@ -178,16 +181,16 @@ fn an_output_that_two_sites_have_made_stays_at_one_of_them() {
         let attempt = harness.take_assigned(other)[0];
         harness.finish(other, attempt, &[SITE_OUTPUT]);
         // The last retention message is the one that applies.
-        let told = retentions(&harness.take_frames(other))
+        let last_retention = retentions(&harness.take_frames(other))
             .pop()
             .map(|(retentions, _)| retentions);
-        let wanted = if is_away {
+        let expected = if is_holder_disconnected {
             Retention::Kept
         } else {
             Retention::Freed
         };
-        assert_eq!(told, Some(wanted));
-        if is_away {
+        assert_eq!(last_retention, Some(expected));
+        if is_holder_disconnected {
             let holder = harness.add_foreman("f2");
             harness.tick();
             assert_eq!(
@@ -299,11 +302,11 @@ fn an_attempt_that_lacked_the_output_before_a_restart_does_not_fail_its_task() {
     let (mut harness, holder, other) = Harness::with_output();
     harness.offer(holder, 0);
     harness.submit_needing();
-    let needing = harness.take_assigned(other)[0];
+    let reader = harness.take_assigned(other)[0];
     let mut harness = harness.restart();
     let other = harness.add_foreman("f1");
 
-    harness.fail_without_input(other, needing);
+    harness.fail_without_input(other, reader);
 
     assert_eq!(harness.outcomes().len(), 1);
 }

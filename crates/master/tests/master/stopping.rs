@@ -1,4 +1,4 @@
-//! Cancellations that let running tasks save their state.
+//! Tests for graceful cancellation (`StopTasks`), which lets running tasks save their state.
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, OutcomeKind};
@@ -7,7 +7,8 @@ use muster_proto::{AttemptNo, LinkId, Span, TaskId};
 
 use crate::harness::{Harness, MASTER, cancelled, ran, report, template};
 
-/// Stops tasks 1 to 3, of which two run. Returns the user, the worker and the running attempts.
+/// Submits three tasks, of which two start, and asks to stop them all. Returns the user's link, the
+/// worker's link and the running attempts.
 fn stop_running(harness: &mut Harness) -> (LinkId, LinkId, Vec<(TaskId, AttemptNo)>) {
     harness.submit_tasks(template(3), 3);
     let worker = harness.add_worker("w1", 2);

@@ -1,4 +1,5 @@
-//! The submits that a master knows, and the limits that their tasks share.
+//! Tests for the submit table. A submit is a group of tasks with a common key and shared limits. A
+//! *row* is a task's position in its submit, and a *run* is a range of consecutive tasks and rows.
 
 use std::sync::Arc;
 
@@ -169,7 +170,7 @@ fn key(number: u64) -> SubmitKey {
     SubmitKey(u128::from(number).to_le_bytes())
 }
 
-/// Returns tasks of the submit with this key.
+/// Returns a frame that adds `tasks` tasks to the submit with the key `number`.
 fn part(number: u64, tasks: usize) -> Submit {
     let template = Arc::new(Template {
         submit: Some(key(number)),
@@ -182,7 +183,7 @@ fn part(number: u64, tasks: usize) -> Submit {
     }
 }
 
-/// Sends tasks in a session of their own.
+/// Sends a submit frame in a new session.
 fn send(harness: &mut Harness, user: LinkId, submit: Submit) {
     let session = harness.lsn().0 + 100;
     harness.receive(

@@ -1,4 +1,5 @@
-//! Tests of tasks whose workers die unexpectedly.
+//! Tests for suspects: tasks whose workers keep dying. The master runs them one at a time, to find
+//! and fail the task that is responsible.
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::outcome::{Failure, OutcomeKind};
@@ -21,18 +22,18 @@ fn a_task_that_ends_worker_after_worker_is_given_up_and_its_neighbours_are_not()
         assert_eq!(harness.take_assigned(worker).len(), 4);
         kill(&mut harness, worker);
     }
-    let deadly = TaskId(2);
-    let mut ends = 0;
+    let culprit = TaskId(2);
+    let mut deaths = 0;
     let mut worker = harness.add_worker("w4", 4);
     while harness.outcomes().len() < 4 {
         let assigned = harness.take_assigned(worker);
-        assert!(assigned.len() == 1 || ends > 0, "one at a time");
-        if ends == 0 {
-            let waits = harness.explain(4).concat();
-            assert!(waits.contains("one at a time"), "{waits}");
+        assert!(assigned.len() == 1 || deaths > 0, "one at a time");
+        if deaths == 0 {
+            let explanation = harness.explain(4).concat();
+            assert!(explanation.contains("one at a time"), "{explanation}");
         }
-        if assigned.iter().any(|(task, _)| *task == deadly) {
-            ends += 1;
+        if assigned.iter().any(|(task, _)| *task == culprit) {
+            deaths += 1;
             kill(&mut harness, worker);
             worker = harness.add_worker("another", 4);
         } else {
@@ -41,12 +42,12 @@ fn a_task_that_ends_worker_after_worker_is_given_up_and_its_neighbours_are_not()
             }
         }
     }
-    assert_eq!(ends, 2);
+    assert_eq!(deaths, 2);
     for outcome in harness.outcomes() {
         let given_up = OutcomeKind::GivenUp(Failure::LostTooOften);
         assert_eq!(
             outcome.kind == given_up,
-            outcome.task == deadly,
+            outcome.task == culprit,
             "{outcome:?}"
         );
     }
@@ -56,12 +57,12 @@ fn a_task_that_ends_worker_after_worker_is_given_up_and_its_neighbours_are_not()
 fn reconnecting_worker_does_not_make_its_tasks_suspects() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 2);
-    let who = peer(Role::Worker, "w1");
+    let identity = peer(Role::Worker, "w1");
     let mut worker = harness.add_worker("w1", 2);
     let assigned = harness.take_assigned(worker);
     for _ in 0..5 {
         kill(&mut harness, worker);
-        worker = harness.connect(&who);
+        worker = harness.connect(&identity);
         harness.offer(worker, 2);
         harness.list_held(worker, &assigned);
     }

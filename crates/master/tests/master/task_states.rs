@@ -1,4 +1,5 @@
-//! What users learn about tasks without the event log, and whose outcomes they get (M12).
+//! Tests that task states can be queried without the event log, so that exit codes are reliable
+//! (guarantee M12), and that each user receives only their own outcomes.
 
 use muster_master::LogRequest;
 use muster_proto::limits::FAILED_TASK_AGE_MAX;
@@ -20,7 +21,7 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
     attempts.sort_unstable();
     [0, 1, 4]
         .into_iter()
-        .for_each(|at| harness.succeed(worker, attempts[at]));
+        .for_each(|index| harness.succeed(worker, attempts[index]));
     harness.fail(worker, attempts[2]);
     harness.cancel(user, &[(4, 4)]);
     harness.deliver(user, &[1, 2, 3, 4]);
@@ -36,7 +37,7 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
     let Some(Frame::TaskStates(reply)) = harness.take_frames(user).pop() else {
         panic!("no reply");
     };
-    let found = reply.ranges.iter().map(|part| {
+    let actual = reply.ranges.iter().map(|part| {
         (
             part.range.0.0..=part.range.1.0,
             part.state,
@@ -44,7 +45,7 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
             part.is_own,
         )
     });
-    let wanted = [
+    let expected = [
         (1..=2, Done, false, true),
         (3..=3, Failed, false, true),
         (4..=4, Cancelled, false, true),
@@ -52,7 +53,7 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
         (6..=6, Open, false, true),
         (7..=8, Open, false, false),
     ];
-    assert_eq!(found.collect::<Vec<_>>(), wanted);
+    assert_eq!(actual.collect::<Vec<_>>(), expected);
     harness.receive(
         user,
         Explain {
@@ -92,7 +93,7 @@ fn a_watch_of_all_tasks_gets_those_of_its_person_and_later_ones_too() {
         }
     }
     harness.cancel(owner, &[(1, 4)]);
-    for (link, wanted) in [(owner, [1, 3]), (carol, [2, 4])] {
+    for (link, expected) in [(owner, [1, 3]), (carol, [2, 4])] {
         let outcomes = harness
             .take_frames(link)
             .into_iter()
@@ -102,7 +103,7 @@ fn a_watch_of_all_tasks_gets_those_of_its_person_and_later_ones_too() {
             });
         assert_eq!(
             outcomes.map(|outcome| outcome.task.0).collect::<Vec<_>>(),
-            wanted
+            expected
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Updates, holds and failure limits.
+//! Tests for changing the options of submitted tasks, putting tasks on hold, and `--max-fails`.
 
 use muster_proto::outcome::{AttemptEnd, Failure};
 use muster_proto::reason::WaitCause;

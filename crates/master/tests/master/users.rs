@@ -1,4 +1,5 @@
-//! Submits, watches, cancellations and explanations.
+//! Tests of user requests: submitting, watching for outcomes, cancelling, and querying the status
+//! and a task's history.
 
 use muster_proto::limits::UNNEEDED_GRACE;
 use muster_proto::limits::{EXPLAINED_MAX, OUTCOMES_OUT_MAX};
@@ -12,7 +13,7 @@ use muster_proto::{LinkId, Peer, RelPath, Role, TaskId};
 
 use crate::harness::{Harness, cancelled, failure, peer, template};
 
-/// Returns the outcomes sent to a watcher, and the count of open tasks in the last frame.
+/// Takes the outcomes sent to a user, and the count of unfinished tasks in the last frame.
 fn news(harness: &mut Harness, user: LinkId) -> (Vec<Outcome>, Option<u64>) {
     let mut sent = Vec::new();
     let mut open = None;
@@ -72,8 +73,8 @@ fn tasks_are_assigned_only_after_their_submit_is_durable() {
         .iter()
         .position(|event| matches!(event, muster_master::MasterEvent::Submitted(_)));
     let submitted = submitted.expect("it is recorded") as u64 + 1;
-    for (frame, behind) in harness.take_gated_frames(worker) {
-        assert!(behind.0 >= submitted, "{frame:?} waits only for {behind}");
+    for (frame, gate_lsn) in harness.take_gated_frames(worker) {
+        assert!(gate_lsn.0 >= submitted, "{frame:?} waits only for {gate_lsn}");
     }
 }
 
@@ -102,12 +103,12 @@ fn a_watcher_gets_each_outcome_once_and_learns_how_many_are_open() {
     assert_eq!(news(&mut harness, user), (Vec::new(), None));
     let worker = harness.add_worker("w1", 3);
     let attempts = harness.take_assigned(worker);
-    for (attempt, left) in attempts.into_iter().zip([2, 1, 0]) {
+    for (attempt, remaining) in attempts.into_iter().zip([2, 1, 0]) {
         harness.succeed(worker, attempt);
         let (outcomes, open) = news(&mut harness, user);
         assert_eq!(
             (outcomes[0].task, outcomes.len(), open),
-            (attempt.0, 1, Some(left))
+            (attempt.0, 1, Some(remaining))
         );
         harness.deliver(user, &[attempt.0.0]);
     }
@@ -129,10 +130,10 @@ fn outcomes_are_delivered_only_after_they_are_durable() {
     let worker = harness.add_worker("w1", 1);
     let attempt = harness.take_assigned(worker)[0];
     harness.succeed(worker, attempt);
-    let said = harness.take_gated_frames(user);
+    let frames = harness.take_gated_frames(user);
     assert!(
-        matches!(said.as_slice(), [(Frame::Outcomes(_), lsn)] if *lsn == harness.lsn()),
-        "{said:?}"
+        matches!(frames.as_slice(), [(Frame::Outcomes(_), lsn)] if *lsn == harness.lsn()),
+        "{frames:?}"
     );
 }
 
@@ -187,8 +188,8 @@ fn a_watcher_that_acknowledges_nothing_gets_one_window_and_then_the_rest() {
     );
     harness.tick();
     assert_eq!(news(&mut harness, user).0.len(), 0, "the window is full");
-    let had: Vec<u64> = outcomes.iter().map(|outcome| outcome.task.0).collect();
-    for part in had.chunks(4_096) {
+    let received: Vec<u64> = outcomes.iter().map(|outcome| outcome.task.0).collect();
+    for part in received.chunks(4_096) {
         harness.deliver(user, part);
     }
     let (outcomes, open) = news(&mut harness, user);
@@ -207,11 +208,11 @@ fn waiting_leased_and_arriving_tasks_are_cancelled_alike() {
     let third = harness.take_assigned(worker);
     let user = harness.add_user();
     harness.cancel(user, &[(1, 3)]);
-    let mut told = cancelled(&harness.take_frames(worker));
-    told.sort_unstable();
+    let mut cancelled_attempts = cancelled(&harness.take_frames(worker));
+    cancelled_attempts.sort_unstable();
     let mut held = [vec![arriving, attempts[1]], third].concat();
     held.sort_unstable();
-    assert_eq!(told, held, "each child that holds one of them is told");
+    assert_eq!(cancelled_attempts, held, "each child that holds one of them is told");
     assert_eq!(
         harness.take_frames(user),
         [Frame::from(muster_proto::wire::Cancelled { count: 3 })]
@@ -238,12 +239,12 @@ fn overlapping_and_reversed_ranges_name_each_task_once() {
     let user = harness.add_user();
     harness.watch(user, &[(3, 6), (1, 4), (6, 2), (5, 5)]);
     harness.cancel(user, &[(2, 4), (3, 5), (6, 1)]);
-    let said = harness.take_frames(user);
+    let frames = harness.take_frames(user);
     assert!(
-        said.contains(&Frame::from(muster_proto::wire::Cancelled { count: 4 })),
-        "{said:?}"
+        frames.contains(&Frame::from(muster_proto::wire::Cancelled { count: 4 })),
+        "{frames:?}"
     );
-    let mut open = said.iter().filter_map(|frame| match frame {
+    let mut open = frames.iter().filter_map(|frame| match frame {
         Frame::Outcomes(outcomes) => Some(outcomes.open),
         _ => None,
     });
@@ -281,7 +282,7 @@ fn the_history_of_a_task_that_failed_a_thousand_times_is_cut() {
         harness.receive(worker, failure(attempt));
     }
     let lines = harness.explain(1);
-    // The lines about its submitter, submit, allocation, checkpoint and mixed inputs are absent.
+    // Five reserved lines are unused: submitter, submit, allocation, checkpoint and mixed inputs.
     assert_eq!(lines.len(), EXPLAINED_MAX - 5);
     assert_eq!(lines[0], "1496 earlier events");
 }
@@ -296,12 +297,12 @@ fn the_history_of_a_task_outlives_the_delivery_of_its_outcome() {
     harness.succeed(worker, attempts[1]);
     let user = harness.add_user();
     harness.deliver(user, &[1, 2]);
-    let told = [1, 2].map(|task| harness.explain(task).concat());
+    let explanations = [1, 2].map(|task| harness.explain(task).concat());
     assert!(
-        told[0].contains("ended: failed: it ended with exit code 1"),
-        "{told:?}"
+        explanations[0].contains("ended: failed: it ended with exit code 1"),
+        "{explanations:?}"
     );
-    assert!(told[1].contains("ended: done in"), "{told:?}");
+    assert!(explanations[1].contains("ended: done in"), "{explanations:?}");
 }
 
 #[test]
@@ -312,7 +313,7 @@ fn a_status_lists_the_sites_that_foremen_report() {
     let user = harness.add_user();
     harness.receive(user, Status {});
     assert_eq!(harness.take_frames(user), [], "the foreman is asked first");
-    let below = StatusReply::default().site(peer(Role::Foreman, "f2"));
+    let child_site = StatusReply::default().site(peer(Role::Foreman, "f2"));
     let cache = CacheStatus {
         hits: 9,
         ..CacheStatus::default()
@@ -321,7 +322,7 @@ fn a_status_lists_the_sites_that_foremen_report() {
         foreman,
         StatusReply {
             cache: Box::new(cache),
-            sites: vec![below],
+            sites: vec![child_site],
             notes: vec![muster_proto::reason::Sentence::cut_text("its disk is full")],
             ..StatusReply::default()
         },
@@ -336,11 +337,11 @@ fn a_status_lists_the_sites_that_foremen_report() {
         .map(|site| (site.peer.name.as_str(), site.cache.hits))
         .collect();
     assert_eq!(sites, [("f1", 9), ("f2", 0)]);
-    let told = reply
+    let has_note = reply
         .notes
         .iter()
         .any(|note| note.to_string().ends_with("f1: its disk is full"));
-    assert!(told, "{:?}", reply.notes);
+    assert!(has_note, "{:?}", reply.notes);
 }
 
 #[test]
@@ -393,16 +394,16 @@ fn a_foreman_of_an_earlier_release_offers_no_data() {
         person: None,
     };
     harness.receive(user, find);
-    let asked = harness.take_frames(foreman).pop().expect("a request");
-    let understood = {
+    let request = harness.take_frames(foreman).pop().expect("a request");
+    let legacy_frame = {
         let mut bytes = Vec::new();
-        asked.encode_for(1, &mut bytes);
+        request.encode_for(1, &mut bytes);
         let (head, payload) = bytes.split_first_chunk().expect("a header");
         let header = muster_proto::wire::Header::read(*head).expect("a valid one");
         Frame::decode(header, payload).expect("a frame")
     };
-    let Frame::ReadOutput(read) = understood else {
-        panic!("{understood:?} is not known there")
+    let Frame::ReadOutput(read) = legacy_frame else {
+        panic!("{legacy_frame:?} is not known there")
     };
     let (ask, seen) = (read.ask, Err(OutputUnavailable::Waiting));
     harness.receive(foreman, ReadOutputReply { ask, seen });

@@ -1,4 +1,6 @@
-//! Tasks that run with other resources or CPU levels than were submitted.
+//! Tests for tasks that run with different resources or CPU levels than were submitted, either
+//! through automatic allocation or in a *second try*: an automatic rerun after the task exceeded
+//! its memory or hit an illegal instruction.
 
 use std::sync::Arc;
 
@@ -57,7 +59,7 @@ fn used(result: Result<(), Failure>, mib: u64) -> Arc<RunResult> {
     ran
 }
 
-/// The templates that a worker was sent, the latest last.
+/// Returns the templates in `frames`, in order.
 fn templates(frames: &[Frame]) -> Vec<Arc<Template>> {
     let assigned = frames.iter().filter_map(|frame| match frame {
         Frame::Assign(assign) => Some(assign.templates.iter()),
@@ -100,7 +102,7 @@ fn tasks_get_the_memory_that_others_have_used_and_more_if_that_is_too_little() {
     );
     let running = assigned(&frames);
     assert_eq!(running.len(), 8, "as many as there are cores");
-    let too_much = Failure::Exhausted {
+    let out_of_memory = Failure::Exhausted {
         resource: Resource::Memory,
         measured: 110 * MIB,
         limit: 104 * MIB,
@@ -108,7 +110,7 @@ fn tasks_get_the_memory_that_others_have_used_and_more_if_that_is_too_little() {
     harness.end(
         worker,
         running[0],
-        AttemptEnd::Ran(used(Err(too_much), 110)),
+        AttemptEnd::Ran(used(Err(out_of_memory), 110)),
     );
     let larger = templates(&harness.take_frames(worker));
     assert_eq!(
@@ -135,8 +137,8 @@ fn an_illegal_instruction_is_tried_again_on_a_higher_level_if_there_is_one() {
         offer(&mut harness, new, Resources::cores(1), highest);
         harness.end(old, first, illegal(2));
         if attempts == 2 {
-            let (in_old, in_new) = (harness.take_frames(old), harness.take_frames(new));
-            let sent = templates(&[in_old, in_new].concat());
+            let (old_frames, new_frames) = (harness.take_frames(old), harness.take_frames(new));
+            let sent = templates(&[old_frames, new_frames].concat());
             assert_eq!(sent.last().expect("a template").features, ["x86-64-v3"]);
         }
         assert_eq!(harness.outcomes().len(), 2 - attempts);
@@ -156,12 +158,12 @@ fn no_template_number_is_used_again_after_a_restart() {
             },
             1,
         );
-        let too_much = Failure::Exhausted {
+        let out_of_memory = Failure::Exhausted {
             resource: Resource::Memory,
             measured: 60 * MIB,
             limit: 40 * MIB,
         };
-        for result in [Err(too_much), Ok(())] {
+        for result in [Err(out_of_memory), Ok(())] {
             let Some((Frame::Assign(assign), gate)) = harness
                 .take_gated_frames(worker)
                 .into_iter()
@@ -321,7 +323,7 @@ fn exceeded(mib: u64) -> AttemptEnd {
     AttemptEnd::Ran(used(Err(failure), 2 * mib))
 }
 
-/// The memory of the last template that a worker was sent, in MiB.
+/// Returns the memory request of the last template sent to a worker, in MiB.
 fn memory_given(harness: &mut Harness, worker: LinkId) -> Option<u64> {
     Some(
         templates(&harness.take_frames(worker))

@@ -1,4 +1,4 @@
-//! The wait reasons in the overview that `muster status` shows.
+//! Tests that the overview in `muster status` says why tasks are waiting.
 
 use muster_proto::reason::WaitCause;
 use muster_proto::task::Template;

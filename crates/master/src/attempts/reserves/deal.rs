@@ -1,4 +1,5 @@
-//! Records the changes of the reserves at the end of a turn, and sends them to the sites.
+//! Journals changes to the reserves and sends them to the sites, once per tick. A reserve is a set
+//! of waiting tasks, called entries, that a site may start while the master is unreachable.
 
 use std::sync::Arc;
 
@@ -44,7 +45,8 @@ impl Attempts {
             .note_changes(reserves.ended.len(), sched.counts().ready);
         self.leases.send_withdrawals(journal, out);
 
-        // During a recovery the queue is incomplete, so a plan would withdraw valid entries.
+        // Do not plan while recovering from a restart. The queue is incomplete then, so the plan
+        // would withdraw valid entries.
         let Reserves { sites, timer, .. } = &mut self.leases.reserves;
         if self.queues.recovery().is_some() || !sites.values().any(ReserveSite::takes_tasks) {
             return timer.stop();
@@ -78,13 +80,15 @@ impl Attempts {
         else {
             return;
         };
-        // A restarted master then waits for the site's inventory before it leases these tasks.
+        // Record that the site may hold leases, so that a restarted master waits for its report
+        // before leasing these tasks elsewhere.
         leases.record_lessee(journal, child, out);
         variants.record_numbers(journal, out);
         let state = journal.state();
         let entries = tasks.iter().filter_map(|&task| {
             let attempt = state.attempt(task, leases.number_attempt(state, task));
-            // An unused entry does not count as an attempt.
+            // Count the attempt as returned for now, so that an entry that never starts is not
+            // counted.
             leases.tasks.or_default(task).returned += 1;
             let assigned = leases.assigned(variants, attempt, state.open.get(&task)?);
             let submitted = state
@@ -123,7 +127,7 @@ impl Attempts {
 impl Leases {
     fn send_withdrawals(&mut self, journal: &mut MasterJournal, out: &mut Vec<Effect>) {
         let mut ended = Vec::from_iter(std::mem::take(&mut self.reserves.ended));
-        // The record of an outcome has already removed its task from the table.
+        // Skip finished tasks, because recording an outcome already removes the entry.
         ended.retain(|task| journal.state().reserves.get(*task).is_some());
         for task in &ended {
             self.sched
@@ -173,12 +177,12 @@ impl Leases {
 impl Reserves {
     /// Tells sites whether they may hold a reserve, on a new link and after each change.
     fn switch_sites(&mut self, journal: &MasterJournal, drained: &[String], out: &mut Vec<Effect>) {
-        let wanted = Vec::from_iter(
+        let enabled_flags = Vec::from_iter(
             self.sites
                 .iter()
                 .map(|(foreman, site)| self.obstacle(foreman, site, drained).is_none()),
         );
-        for ((foreman, site), is_enabled) in self.sites.iter_mut().zip(wanted) {
+        for ((foreman, site), is_enabled) in self.sites.iter_mut().zip(enabled_flags) {
             if site.is_withdrawing
                 && site.connection.is_some()
                 && (site.has_reported_empty || self.suspended_until.is_none())
@@ -192,7 +196,8 @@ impl Reserves {
                         .map(|(task, _)| task),
                 );
             }
-            // A foreman that has never asked for a reserve may not know the frame.
+            // Skip a foreman that has never asked for a reserve, because its release may not know
+            // this frame.
             if let Some((_, link)) = site.connection
                 && (site.offer.is_some() || site.told_enabled.is_some())
                 && site.told_enabled.replace(is_enabled) != Some(is_enabled)
@@ -207,7 +212,8 @@ impl Reserves {
                     },
                     out,
                 );
-                // The site's journal may hold drains that have ended in the meantime.
+                // Resend the drain windows, because the site may have stored some that have since
+                // ended.
                 out.push(send_after(
                     journal.last(),
                     link,
@@ -231,7 +237,7 @@ impl Reserves {
 }
 
 impl ReserveSite {
-    /// Whether tasks can be added to the site's reserve now.
+    /// Returns whether tasks can be added to the site's reserve now.
     pub(super) fn takes_tasks(&self) -> bool {
         self.told_enabled == Some(true) && self.reconciled().is_some()
     }
@@ -242,7 +248,7 @@ fn failure_counts(journal: &MasterJournal) -> Vec<(FailureLimit, u64)> {
     counts.map(|(limit, failed)| (*limit, *failed)).collect()
 }
 
-/// Sends a change in order with the assignments.
+/// Sends a reserve update, keeping it in order with the assignments.
 fn send(journal: &MasterJournal, link: LinkId, change: Reserve, out: &mut Vec<Effect>) {
     let (master, epoch) = (journal.state().master, journal.state().epoch);
     out.push(send_after(

@@ -1,8 +1,9 @@
-//! Decides which site should hold which waiting task in its reserve.
+//! Plans the reserves: decides which waiting tasks each site may start while the master is
+//! unreachable.
 //!
-//! The planner goes through the queue in the order of service, and deals each task to the site that
-//! has the least work so far, measured in time. A task stays with its present holder unless that
-//! site is far ahead of another site, because moving a task sends its inputs again.
+//! The planner walks the queue in scheduling order, and gives each task to the site that has the
+//! least work so far, measured in time. A task stays with its current holder unless that site has
+//! much more work than another, because moving a task means sending its inputs again.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -28,7 +29,7 @@ pub(super) struct Plan {
     is_partial: bool,
 }
 
-/// What the last plan has found out about a site, for the status.
+/// The last plan's estimates for a site, shown in the status.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SiteSummary {
     /// How long an average task of the reserve keeps the whole site busy, if that is known.
@@ -44,15 +45,15 @@ pub(super) struct Planner<'a> {
     template_weights: BTreeMap<TemplateId, usize>,
 }
 
-/// The reserve of one site, as far as it is planned.
+/// One site's reserve while it is being planned.
 struct SitePlan<'a> {
     foreman: &'a Peer,
     child: ChildId,
     link: LinkId,
     offer: &'a ReserveOffer,
-    /// The planned work without and with GPUs, which run side by side.
+    /// The planned work in two lanes, CPU-only tasks and GPU tasks, which run side by side.
     filled: [Span; 2],
-    /// The planned work of each person.
+    /// The planned work for each submitter.
     by_person: BTreeMap<Option<&'a str>, Span>,
     tasks: u64,
     has_unmeasured: bool,
@@ -66,7 +67,7 @@ struct SitePlan<'a> {
     added: Vec<TaskId>,
 }
 
-/// The run time and the slots of a task class at a site that can run the class.
+/// How a class of similar tasks would run at one site: its run time and the available slots.
 #[derive(Clone, Copy)]
 struct Fit {
     site: usize,
@@ -116,7 +117,7 @@ impl<'a> Planner<'a> {
     /// Plans all reserves. Costs O(reserved tasks x sites).
     pub fn plan(mut self) -> Plan {
         let table = &self.state.reserves;
-        let of_absent = table
+        let held_by_absent = table
             .iter()
             .filter(|(_, entry)| self.index_of(&entry.holder).is_none())
             .count();
@@ -124,10 +125,11 @@ impl<'a> Planner<'a> {
         let mut fits_by_class = BTreeMap::new();
         let mut walk = QueueWalk::new(&self.leases.sched);
         while plan.steps < STEPS_MAX
-            && of_absent + kept.len() + added < RESERVED_TASKS_MAX
+            && held_by_absent + kept.len() + added < RESERVED_TASKS_MAX
             && let Some((key, class)) = walk.next()
         {
-            // Reserves grow in steps, so that they cost little if tasks end as fast as they are dealt.
+            // Limit the growth per plan, so that little effort is wasted if tasks finish as fast as
+            // they are reserved.
             if added >= ADDED_MIN.max(table.len()) && table.len() + added < RESERVED_TASKS_MAX {
                 plan.is_partial = true;
                 break;
@@ -193,20 +195,21 @@ impl<'a> Planner<'a> {
                             .split(' ')
                             .all(|feature| worker.features.contains(feature))
                 });
-            let (of_workers, of_pools) = sched.reserve_slots(class, site.child, site.offer);
+            let (worker_slots, pool_slots) = sched.reserve_slots(class, site.child, site.offer);
             let slots = u64::max(
-                if has_features { of_workers } else { 0 },
+                if has_features { worker_slots } else { 0 },
                 if self.pools.refuses(site.link, &tasks) {
                     0
                 } else {
-                    of_pools
+                    pool_slots
                 },
             );
             let (measured, span) = (sched.reserve_run_time(class, site.child), site.offer.span);
             (slots > 0 && site.offer.people.allow_person(tasks.submitter.as_deref())).then(|| Fit {
                 site: index,
                 lane: (tasks.resources.gpus > 0).into(),
-                // Each slot gets one task, even if that task outlasts the reserve.
+                // Cap the run time at the reserve's duration, so that each slot gets one task even
+                // if the task runs longer.
                 run_time: measured.map_or(
                     Span(span.0.div_ceil(RESERVED_PER_SLOT_UNMEASURED)),
                     |time| time.min(span),
@@ -218,22 +221,22 @@ impl<'a> Planner<'a> {
         self.sites.iter().enumerate().filter_map(fit).collect()
     }
 
-    /// Chooses the site for a task, and counts the task there.
+    /// Chooses a site for a task and adds the task to that site's plan. Returns the site's index.
     fn deal(&mut self, task: TaskId, holder: Option<usize>, fits: &[Fit]) -> Option<usize> {
-        let (template, open) = self.state.described(task)?;
+        let (template, open_task) = self.state.described(task)?;
         let weight = *self
             .template_weights
-            .entry(open.template)
+            .entry(open_task.template)
             .or_insert_with(|| template.weight());
         if !template.suits_reserve()
-            || weight + open.body.weight() > RESERVED_TASK_BYTES_MAX
-            || self.needs_master(task, open)
+            || weight + open_task.body.weight() > RESERVED_TASK_BYTES_MAX
+            || self.needs_master(task, open_task)
         {
             return None;
         }
-        // Estimates of run times fluctuate, so a reserve shrinks later than it grows. It shrinks
-        // later still if the inputs of a withdrawn task would have to be sent again.
-        let kept_percent = if own_files(open).next().is_some() {
+        // Let the holder keep tasks beyond its target, because run time estimates fluctuate. The
+        // margin is larger for a task with inputs, which would have to be sent again.
+        let keep_limit_percent = if own_files(open_task).next().is_some() {
             300
         } else {
             150
@@ -243,36 +246,38 @@ impl<'a> Planner<'a> {
             let site = &mut self.sites[fit.site];
 
             let may_keep = Some(fit.site) == holder
-                && site.filled[fit.lane].0 < site.offer.span.0 * kept_percent / 100;
+                && site.filled[fit.lane].0 < site.offer.span.0 * keep_limit_percent / 100;
             if (may_keep || !site.is_full(fit))
-                && !reads_other_site(self.state, open, site.foreman)
-                && site.has_space(template, open)
+                && !reads_other_site(self.state, open_task, site.foreman)
+                && site.has_space(template, open_task)
             {
                 candidates.push((site.filled[fit.lane], fit));
             }
         }
-        let least = candidates.iter().map(|(filled, _)| filled.0).min()?;
-        candidates.retain(|(filled, fit)| filled.0 <= least + least / 2 + fit.run_time.0);
+        let min_filled = candidates.iter().map(|(filled, _)| filled.0).min()?;
+        candidates.retain(|(filled, fit)| filled.0 <= min_filled + min_filled / 2 + fit.run_time.0);
         let (_, fit) = candidates.into_iter().min_by_key(|(filled, fit)| {
             let site = &self.sites[fit.site];
             (
                 Some(fit.site) != holder,
-                site.missing_bytes(own_files(open)),
-                filled.0 > least + fit.run_time.0,
-                // Each site serves all people, so it needs a part of each person's tasks.
+                site.missing_bytes(own_files(open_task)),
+                filled.0 > min_filled + fit.run_time.0,
+                // Spread each submitter's tasks, because every site shares its slots among all
+                // submitters.
                 site.by_person.get(&template.submitter.as_deref()),
                 *filled,
             )
         })?;
-        self.sites[fit.site].add(fit, template, open);
+        self.sites[fit.site].add(fit, template, open_task);
         Some(fit.site)
     }
 
-    /// Whether the master has to prepare or watch the next attempt at a task.
-    fn needs_master(&self, task: TaskId, open: &OpenTask) -> bool {
+    /// Returns whether the task's next attempt needs the master, to adjust its resources or to
+    /// update its inputs.
+    fn needs_master(&self, task: TaskId, open_task: &OpenTask) -> bool {
         self.leases.tasks.variant_of(task).is_some()
             || !self.state.recomputed.is_empty()
-                && !self.state.recomputed.updates(&open.body).is_empty()
+                && !self.state.recomputed.updates(&open_task.body).is_empty()
     }
 }
 
@@ -281,20 +286,20 @@ impl<'a> SitePlan<'a> {
         self.filled[fit.lane] >= self.offer.span || self.description_bytes >= RESERVE_BYTES_MAX
     }
 
-    fn has_space(&mut self, template: &Template, open: &OpenTask) -> bool {
-        let room = self.offer.input_bytes_max.saturating_sub(self.input_bytes);
-        let mut missing = self.missing_bytes(own_files(open));
-        if self.oversized.contains(&open.template) {
+    fn has_space(&mut self, template: &Template, open_task: &OpenTask) -> bool {
+        let bytes_left = self.offer.input_bytes_max.saturating_sub(self.input_bytes);
+        let mut missing = self.missing_bytes(own_files(open_task));
+        if self.oversized.contains(&open_task.template) {
             return false;
         }
-        if !self.templates.contains(&open.template) && missing <= room {
+        if !self.templates.contains(&open_task.template) && missing <= bytes_left {
             missing = missing
                 .saturating_add(self.missing_bytes(template.files().map(|input| input.file)));
             self.oversized
-                .extend((missing > room).then_some(open.template));
+                .extend((missing > bytes_left).then_some(open_task.template));
         }
-        self.lacks_space |= missing > room;
-        missing <= room
+        self.lacks_space |= missing > bytes_left;
+        missing <= bytes_left
     }
 
     fn missing_bytes(&self, files: impl Iterator<Item = FileRef>) -> u64 {
@@ -303,18 +308,18 @@ impl<'a> SitePlan<'a> {
             .fold(0, |sum, file| sum.saturating_add(file.bytes))
     }
 
-    fn add(&mut self, fit: &Fit, template: &'a Template, open: &OpenTask) {
-        let new_template = self.templates.insert(open.template).then_some(template);
+    fn add(&mut self, fit: &Fit, template: &'a Template, open_task: &OpenTask) {
+        let new_template = self.templates.insert(open_task.template).then_some(template);
         let shared = new_template
             .into_iter()
             .flat_map(Template::files)
             .map(|input| input.file);
-        for file in shared.chain(own_files(open)) {
+        for file in shared.chain(own_files(open_task)) {
             if self.inputs.insert(file.digest) {
                 self.input_bytes += file.bytes;
             }
         }
-        self.description_bytes += open.body.weight() + new_template.map_or(0, Template::weight);
+        self.description_bytes += open_task.body.weight() + new_template.map_or(0, Template::weight);
         let time = Span(fit.run_time.0.div_ceil(fit.slots).max(1));
         self.filled[fit.lane] += time;
         *self
@@ -344,18 +349,18 @@ impl<'a> SitePlan<'a> {
     }
 }
 
-fn own_files(open: &OpenTask) -> impl Iterator<Item = FileRef> {
-    open.body.files().map(|input| input.file)
+fn own_files(open_task: &OpenTask) -> impl Iterator<Item = FileRef> {
+    open_task.body.files().map(|input| input.file)
 }
 
-/// Whether one of the task's own inputs is kept at another site. The task will probably run there,
-/// so relaying the file for a reserve would be wasted.
-fn reads_other_site(state: &DurableState, open: &OpenTask, foreman: &Peer) -> bool {
-    let mut kept = own_files(open).filter_map(|file| state.site_outputs.get(&file.digest));
-    kept.any(|output| output.holder.role == Role::Foreman && output.holder != *foreman)
+/// Returns whether one of the task's own inputs is kept at another site. The task will probably run
+/// there, so relaying the file for a reserve would be wasted.
+fn reads_other_site(state: &DurableState, open_task: &OpenTask, foreman: &Peer) -> bool {
+    let mut site_outputs = own_files(open_task).filter_map(|file| state.site_outputs.get(&file.digest));
+    site_outputs.any(|output| output.holder.role == Role::Foreman && output.holder != *foreman)
 }
 
-/// Decides when to plan, so that planning costs a small and constant time for each task.
+/// Decides when to plan, so that the amortized planning cost per task stays small and constant.
 #[derive(Debug, Default)]
 pub(super) struct PlanTimer {
     /// The number of tasks that have entered or left the queue since the last plan.
@@ -379,7 +384,7 @@ impl PlanTimer {
         self.queue_length = queue_length;
     }
 
-    /// Whether a plan is pending for new tasks, workers or rules.
+    /// Returns whether a plan is pending for new tasks, workers or rules.
     pub fn is_plan_pending(&self) -> bool {
         self.due.is_some() && (self.is_requested || self.has_grown)
     }
@@ -410,7 +415,7 @@ impl PlanTimer {
     }
 }
 
-/// How many tasks any plan may add. Larger reserves may double with each plan.
+/// A plan may add this many tasks, or as many as are already reserved if that is more.
 const ADDED_MIN: usize = 512;
 /// The maximum number of tasks that a plan examines, which bounds how long it blocks the master.
 const STEPS_MAX: usize = 2 * RESERVED_TASKS_MAX;

@@ -1,5 +1,5 @@
-//! Turns an entry of a reserve into an ordinary attempt, and counts the losses that a site has
-//! handled by itself.
+//! Accounts for what a site did with its reserve, the tasks (entries) that it may start while the
+//! master is unreachable. Started entries become ordinary attempts, and lost runs are counted.
 
 use muster_proto::limits::AT_ONCE_MAX;
 use muster_proto::outcome::Loss;
@@ -38,7 +38,8 @@ impl Leases {
         self.number_attempt(state, task)
     }
 
-    /// Counts an attempt if `child` started it from its reserve, and returns whether that is so.
+    /// Counts an attempt that `child` started from its reserve. Returns `false` if the attempt was
+    /// not in that reserve.
     pub fn note_reserve_start(
         &mut self,
         journal: &MasterJournal,
@@ -54,7 +55,7 @@ impl Leases {
         is_reserved
     }
 
-    /// Counts a run that a site has lost while the master was away.
+    /// Counts a run that a site lost while it was disconnected from the master.
     pub fn note_site_loss(
         &mut self,
         now: Time,
@@ -85,7 +86,7 @@ impl Leases {
         );
     }
 
-    /// Ends the entry of this attempt in the reserve of `child`. Returns whether there was one.
+    /// Removes the attempt's entry from the reserve of `child`. Returns whether there was one.
     fn claim_entry(&mut self, state: &DurableState, attempt: AttemptId, child: ChildId) -> bool {
         let task = attempt.key.task;
         let is_reserved = state.reserves.get(task).is_some_and(|entry| {
@@ -123,17 +124,18 @@ impl Attempts {
         {
             return;
         }
-        // A site that lacks the program fails its whole reserve at once, and may reconnect before
-        // the other sites. Such failures stay late results, so that their tasks run again.
-        let ran = &*run.ran;
+        // Do not adopt an immediate failure that may be the site's fault, so that the task runs
+        // again. A site that lacks the program fails its whole reserve at once, and may reconnect
+        // before the other sites.
+        let run_result = &*run.ran;
         let may_be_site_fault =
-            ran.result.is_err() && ran.measured.wall < AT_ONCE_MAX && !ran.kind_works_here;
+            run_result.result.is_err() && run_result.measured.wall < AT_ONCE_MAX && !run_result.kind_works_here;
         if !may_be_site_fault && self.leases.tasks.holder_of(run.task()).is_none() {
             let held = HeldAttempt {
                 attempt: run.attempt,
                 resources: Resources::default(),
                 run_time: Span::ZERO,
-                basis: ran.basis,
+                basis: run_result.basis,
             };
             self.reconcile_attempt(now, journal, run.link, run.child, &held, out);
         }
