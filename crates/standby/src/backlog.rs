@@ -1,5 +1,5 @@
-//! The records and deletions that a standby has not confirmed, and the order in which they are
-//! sent.
+//! The primary master's replication queue: the journal records and file deletions that its standby
+//! has not confirmed yet, in the order in which they are sent.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use std::sync::Arc;
 use muster_proto::limits::MIRROR_BACKLOG_BYTES_MAX;
 use muster_proto::{Digest, Lsn, Time};
 
-/// The changes to a primary's state since mirroring began that the standby has not confirmed.
+/// The primary's changes that the standby has not confirmed yet.
 #[derive(Debug)]
 pub struct Backlog {
     entries: VecDeque<Entry>,
-    /// The number of entries that were released.
+    /// The number of confirmed entries that have been removed from the front.
     released: u64,
     /// The LSN of the last record that was added.
     last: Lsn,
@@ -58,8 +58,8 @@ pub struct Cursor {
 }
 
 impl Entry {
-    /// Whether this entry must be withheld from a standby that has the records up to `durable`. An
-    /// earlier deletion could remove a file that one of these records refers to again.
+    /// Returns whether a standby that has the records up to `durable` must skip this entry. That
+    /// includes older deletions, which could remove a file that a later record refers to again.
     fn is_covered_by(&self, durable: Lsn) -> bool {
         match self.change {
             Change::Record { .. } => self.lsn <= durable,
@@ -102,7 +102,7 @@ impl Backlog {
         self.push(Change::Forget(digest));
     }
 
-    /// Drops what a standby with the records up to `durable` does not need.
+    /// Drops the entries that a standby with the records up to `durable` no longer needs.
     pub fn release(&mut self, durable: Lsn) {
         while let Some(entry) = self
             .entries
@@ -115,12 +115,12 @@ impl Backlog {
         }
     }
 
-    /// Whether the backlog exceeds its limit, in which case mirroring must stop.
+    /// Returns whether the backlog exceeds its limit, in which case mirroring must stop.
     pub fn is_full(&self) -> bool {
         self.bytes > MIRROR_BACKLOG_BYTES_MAX
     }
 
-    /// Returns the time of the oldest record.
+    /// Returns when the oldest unconfirmed record was added.
     pub fn oldest(&self) -> Option<Time> {
         self.entries.iter().find_map(|entry| match entry.change {
             Change::Record { at, .. } => Some(at),
@@ -172,12 +172,13 @@ impl Cursor {
         steps
     }
 
-    /// Records that a file was not sent, because it is at a site or was deleted after a later
-    /// record.
+    /// Records that a file could not be sent, because it is kept at a site or has since been
+    /// deleted.
     pub fn mark_absent(&mut self, digest: Digest) {
         self.files.remove(&digest);
     }
 }
 
-/// The number of steps after which `next_steps` returns, because it blocks the event loop.
+/// The number of steps after which `next_steps` returns, so that it does not block the event loop
+/// for long.
 const STEPS_MAX: usize = 1_024;

@@ -1,5 +1,5 @@
-//! The catalog calls with which a primary or standby reads and replaces the primary's record. Only
-//! one call is in flight at a time.
+//! The calls with which a primary master or its standby reads and replaces their record in the
+//! catalog. The record says which process is the primary. Only one call is in flight at a time.
 
 use muster_proto::Time;
 use muster_proto::catalog::PrimaryRecord;
@@ -9,9 +9,9 @@ use muster_proto::catalog::PrimaryRecord;
 pub enum CatalogCall {
     /// Read the record, linearizably.
     Read,
-    /// Replace the record if it has the version `expect`, which is 0 if there is none.
+    /// Compare-and-swap the record.
     Swap {
-        /// The version that the current record must have for the swap to succeed.
+        /// The version that the current record must have, or 0 if there must be no record.
         expect: u64,
         /// The new record.
         record: PrimaryRecord,
@@ -27,12 +27,12 @@ pub enum CatalogAnswer {
     Failed,
 }
 
-/// A record in the catalog.
+/// The catalog's record, with its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recorded {
     /// The version that a swap must expect in order to replace this record.
     pub version: u64,
-    /// The current primary, and its in-sync mirror if it has one.
+    /// The current primary, and its standby if that is in sync.
     pub record: PrimaryRecord,
 }
 
@@ -56,7 +56,7 @@ impl NextCall {
         self.time().is_some_and(|at| at <= now)
     }
 
-    /// Makes the next read due at once, unless a call is pending.
+    /// Makes the next read due immediately, unless a call is pending.
     pub fn hurry(&mut self, now: Time) {
         if let NextCall::At(at) = self {
             *at = now;

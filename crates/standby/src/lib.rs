@@ -1,12 +1,14 @@
-//! The state machines that decide which copy of a master's state may acknowledge (M15).
+//! Failover between a primary master and its standby. These state machines decide which of the two
+//! may acknowledge writes, so that losing one disk loses nothing that was acknowledged (guarantee
+//! M15). The standby's copy of the primary's journal and files is called a *mirror*.
 //!
-//! The catalog has one record for each master: its primary, and the mirror that is in sync, if any.
-//! Every change is a compare-and-set. Three rules make it safe:
+//! The catalog has one record for each master, which names its primary and the mirror that is in
+//! sync, if any. Every change to it is a compare-and-swap. Three rules make failover safe:
 //!
-//! 1. Before the [`Primary`] records a mirror, the standby has everything that was acknowledged, and
-//!    each further acknowledgement waits for the standby.
-//! 2. The primary stops waiting only when it has read its own record without a mirror, at a version
-//!    that no request under way can change.
+//! 1. Before the [`Primary`] adds a mirror to the record, the standby has everything that was
+//!    acknowledged, and each further acknowledgement waits for the standby.
+//! 2. The primary stops waiting only after it has read its own record without a mirror, at a
+//!    version that makes all its earlier swaps fail.
 //! 3. A [`Standby`] becomes the primary only by replacing a record that names its mirror.
 //!
 //! ```text
@@ -17,8 +19,9 @@
 //!   └──────────────────────── recorded without it ───────────────────────── blocking
 //! ```
 //!
-//! Timeouts only decide when a process attempts a change. The [`Backlog`] orders records, files and
-//! deletions. The driver handles sockets, disks and clocks.
+//! Safety does not depend on timeouts, which only decide when a process attempts a change. The
+//! [`Backlog`] orders the records, files and deletions that go to the standby. The driver handles
+//! sockets, disks and clocks.
 
 mod backlog;
 mod catalog_calls;

@@ -1,20 +1,20 @@
-//! A primary's view of its standby: how much it has mirrored, and whether it responds.
+//! The primary master's view of its standby: how much it has replicated, and whether it responds.
 
 use muster_proto::wire::copies::{MirrorPosition, Progress};
 use muster_proto::{LinkId, Lsn, MirrorId, Span, Time};
 
 use crate::STANDBY_TIMEOUT;
 
-/// One mirror, from its snapshot to its end. It may outlive a link.
+/// One replication session, which starts with a snapshot. It can survive a reconnect.
 #[derive(Debug)]
 pub(crate) struct Mirror {
     pub id: MirrorId,
     pub link: Option<LinkId>,
     /// The last record on the standby's disk, or `None` until the snapshot is installed.
     pub confirmed: Option<Lsn>,
-    /// Whether the backlog was dropped, so that the standby cannot catch up.
+    /// Whether the queue of unconfirmed records overflowed, so that the standby cannot catch up.
     pub is_broken: bool,
-    /// Whether the catalog's last answer named this mirror.
+    /// Whether the catalog's last answer listed this mirror as in sync.
     pub was_named: bool,
     stage: Stage,
     heard_at: Time,
@@ -54,7 +54,8 @@ impl Mirror {
         }
     }
 
-    /// Returns the last record that may be acknowledged, if there is a limit.
+    /// Returns the last record that the primary may acknowledge, or `None` while it does not wait
+    /// for the standby.
     pub fn limit(&self) -> Option<Lsn> {
         match self.stage {
             Stage::Snapshot | Stage::CatchingUp { .. } => None,
@@ -62,7 +63,7 @@ impl Mirror {
         }
     }
 
-    /// Whether the standby has everything that may have been acknowledged.
+    /// Returns whether the standby has everything that may have been acknowledged.
     pub fn is_complete(&self) -> bool {
         self.confirmed.is_some() && self.limit() == self.confirmed
     }
@@ -79,12 +80,12 @@ impl Mirror {
         }
     }
 
-    /// Whether a standby can resume from `position`. It cannot if its disk was rolled back.
+    /// Returns whether a standby can resume from `position`. It cannot if its disk was rolled back.
     pub fn can_resume(&self, position: MirrorPosition) -> bool {
-        let is_whole = self
+        let has_all_confirmed = self
             .confirmed
             .is_some_and(|confirmed| confirmed <= position.durable);
-        position.mirror == self.id && is_whole && !self.is_broken
+        position.mirror == self.id && has_all_confirmed && !self.is_broken
     }
 
     pub fn resume(&mut self, now: Time, link: LinkId) {

@@ -1,5 +1,9 @@
-//! The state machine of a primary: keeps its record in the catalog, and limits its
-//! acknowledgements.
+//! The primary master's side of failover. It keeps the catalog's record up to date, and holds back
+//! acknowledgements until the standby has the data.
+//!
+//! A *mirror* is the standby's copy of the state. The record *names* a mirror when it is in sync,
+//! which allows that standby to take over. A *swap* is a compare-and-swap of the record. See the
+//! crate documentation for the rules.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::{Deadline, Machine};
@@ -21,37 +25,38 @@ pub struct PrimaryConfig {
 }
 
 impl PrimaryConfig {
-    /// Whether this process may continue as the primary when the catalog has `found`.
+    /// Returns whether this process may act as the primary when the catalog's record is `found`.
     pub fn may_replace(&self, found: &PrimaryRecord) -> bool {
         let own = &self.own;
-        // A crash between the catalog's record and the journal's leaves the epoch unused.
+        // The same directory may repeat an epoch, if its last process crashed after updating the
+        // catalog but before journaling that epoch.
         let is_repeated = found.epoch == own.epoch && found.copy == own.copy;
         let is_earlier = found.epoch < own.epoch || is_repeated;
         found.process == own.process || is_earlier && (found.standby.is_none() || self.takes_over)
     }
 }
 
-/// An input of a [`Primary`].
+/// An input to a [`Primary`].
 #[derive(Clone, Debug)]
 pub enum PrimaryInput {
     /// The deadline has passed.
     Tick,
     /// The journal now ends with this record. The driver sends this before every other input.
     Appended(Lsn),
-    /// The answer to a call.
+    /// The answer to a catalog call.
     Catalog(CatalogAnswer),
-    /// A standby that the owner allows has connected.
+    /// An authorized standby has connected.
     Connected {
         /// The link to the standby.
         link: LinkId,
         /// How far the standby's existing mirror has progressed, if it has one.
         position: Option<MirrorPosition>,
     },
-    /// A standby has reported.
+    /// A standby has reported its progress.
     Progress(LinkId, Progress),
     /// A link has ended.
     Disconnected(LinkId),
-    /// The backlog has exceeded its limit, and was dropped.
+    /// The backlog of unconfirmed changes has exceeded its limit, and was dropped.
     BacklogDropped,
     /// The owner wants the standby to take over.
     HandOver,
@@ -65,8 +70,8 @@ pub enum PrimaryInput {
 /// An output of a [`Primary`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PrimaryOutput {
-    /// Call the catalog. Before a swap names a mirror, the driver notes durably that this state
-    /// directory may not start without the catalog.
+    /// Call the catalog. Before a swap that names a mirror, the driver must durably mark the state
+    /// directory as unable to start without consulting the catalog.
     Catalog(CatalogCall),
     /// No standby can take over, so the state directory may start without the catalog again.
     Alone,
@@ -82,7 +87,7 @@ pub enum PrimaryOutput {
     End,
     /// Tell the standby to take over.
     AskToTakeOver(LinkId),
-    /// The hand-over does not take place.
+    /// The requested hand-over to the standby has failed.
     HandOverFailed(CopyRefusal),
     /// The catalog names another process as the primary. This process acknowledges nothing more.
     Replaced(PrimaryRecord),
@@ -100,7 +105,8 @@ pub struct Primary {
     found: Option<Found>,
     /// Whether the catalog has ever named this process as the primary.
     is_recorded: bool,
-    /// The version that the last swap naming a mirror expected. Set while the catalog may name one.
+    /// The expected version of the last swap that tried to name a mirror. `Some` for as long as the
+    /// catalog may name one.
     named_at: Option<u64>,
     next_call: NextCall,
     hand_over_until: Option<Time>,
@@ -111,7 +117,7 @@ pub struct Primary {
     now: Time,
 }
 
-/// The record in the catalog.
+/// A summary of the catalog's record.
 #[derive(Clone, Copy, Debug)]
 struct Found {
     version: u64,
@@ -172,8 +178,9 @@ impl Primary {
         })
     }
 
-    /// Whether the mirror may stay in the record. It stays despite a closed link during a hand-over
-    /// or a shutdown, because the standby must then find the record unchanged to take over.
+    /// Returns whether the mirror may stay in the record. It stays despite a closed link during a
+    /// hand-over or a shutdown, because the standby must then find the record unchanged to take
+    /// over.
     fn is_healthy(&self, mirror: &Mirror) -> bool {
         self.now < mirror.fails_at()
             || self.hand_over_until.is_some()
@@ -262,7 +269,8 @@ impl Primary {
         }
     }
 
-    /// Ends a mirror that has failed and that the catalog cannot name, and makes the next call.
+    /// Drops a failed mirror once the catalog can no longer name it, and makes the next catalog
+    /// call.
     fn advance(&mut self, out: &mut Vec<PrimaryOutput>) {
         if self
             .hand_over_until
@@ -271,14 +279,14 @@ impl Primary {
         {
             out.push(PrimaryOutput::HandOverFailed(CopyRefusal::NotTakenOver));
         }
-        let healthy = self
+        let healthy_mirror = self
             .mirror
             .as_ref()
             .filter(|mirror| self.is_healthy(mirror));
-        let wanted = healthy
+        let mirror_to_name = healthy_mirror
             .filter(|mirror| mirror.is_complete() && self.allows_take_over)
             .map(|mirror| mirror.id);
-        if healthy.is_none()
+        if healthy_mirror.is_none()
             && self.named_at.is_none()
             && let Some(mirror) = self.mirror.take()
         {
@@ -288,15 +296,16 @@ impl Primary {
         if self.next_call == NextCall::Pending {
             return;
         }
-        // A swap that names the mirror may still be under way. A new version makes it fail.
-        let must_cancel = wanted.is_none() && self.named_at.is_some();
+        // An earlier swap that names the mirror may still be in flight. Write the record even if it
+        // is unchanged, so that the new version makes that swap fail.
+        let must_cancel = mirror_to_name.is_none() && self.named_at.is_some();
         let call = match self.found {
-            Some(found) if !found.is_own || found.standby != wanted || must_cancel => {
-                if wanted.is_some() {
+            Some(found) if !found.is_own || found.standby != mirror_to_name || must_cancel => {
+                if mirror_to_name.is_some() {
                     self.named_at = Some(found.version);
                 }
                 let record = PrimaryRecord {
-                    standby: wanted,
+                    standby: mirror_to_name,
                     ..self.config.own.clone()
                 };
                 CatalogCall::Swap {
@@ -321,7 +330,7 @@ impl Machine for Primary {
             return;
         }
         self.now = now;
-        let on = |link| move |mirror: &&mut Mirror| mirror.link == Some(link);
+        let uses_link = |link| move |mirror: &&mut Mirror| mirror.link == Some(link);
         match input {
             PrimaryInput::Tick => {}
             PrimaryInput::Appended(last) => {
@@ -335,12 +344,12 @@ impl Machine for Primary {
             PrimaryInput::Catalog(answer) => self.take_answer(answer, out),
             PrimaryInput::Connected { link, position } => self.connect(link, position, out),
             PrimaryInput::Progress(link, progress) => {
-                if let Some(mirror) = self.mirror.as_mut().filter(on(link)) {
+                if let Some(mirror) = self.mirror.as_mut().filter(uses_link(link)) {
                     mirror.add_progress(now, progress, self.last);
                 }
             }
             PrimaryInput::Disconnected(link) => {
-                if let Some(mirror) = self.mirror.as_mut().filter(on(link)) {
+                if let Some(mirror) = self.mirror.as_mut().filter(uses_link(link)) {
                     mirror.link = None;
                 }
             }

@@ -1,6 +1,8 @@
 //! The state machine of a process that waits to become the primary.
 //!
-//! The process is a standby, or a restarted primary whose standby may have taken over.
+//! The process is a standby, or a restarted primary whose standby may have taken over. It polls the
+//! catalog's record of the primary, and takes over by replacing that record with a
+//! compare-and-swap.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::{Deadline, Machine};
@@ -16,16 +18,16 @@ pub struct LocalCopy {
     pub id: CopyId,
     /// The last epoch in the copy's journal.
     pub epoch: Epoch,
-    /// The id of the mirror, if the copy was received from a primary.
+    /// Identifies the replication session (the mirror), if the copy was received from a primary.
     pub mirror: Option<MirrorId>,
 }
 
-/// An input of a [`Standby`].
+/// An input to a [`Standby`].
 #[derive(Clone, Debug)]
 pub enum StandbyInput {
     /// The deadline has passed.
     Tick,
-    /// The answer to a call.
+    /// The answer to a catalog call.
     Catalog(CatalogAnswer),
     /// The primary has sent a heartbeat.
     Heard,
@@ -42,7 +44,8 @@ pub enum StandbyInput {
 pub enum StandbyOutput {
     /// Call the catalog.
     Catalog(CatalogCall),
-    /// The catalog names this process. Stop writing the mirror, and then start a master on it.
+    /// The catalog now lists this process as the primary. Stop replicating, and start a master on
+    /// the local copy.
     Promote,
 }
 
@@ -74,11 +77,11 @@ impl Standby {
 
     fn take_answer(&mut self, now: Time, answer: CatalogAnswer, out: &mut Vec<StandbyOutput>) {
         let is_urgent = now < self.asked_until || now >= self.silent_at;
-        let usual = self.silent_at.min(now + READ_INTERVAL);
+        let next_regular_read = self.silent_at.min(now + READ_INTERVAL);
         self.next_call = NextCall::At(if is_urgent {
             now + RETRY_INTERVAL
         } else {
-            usual
+            next_regular_read
         });
         let (CatalogAnswer::Found(Some(Recorded { version, record })), Some(copy)) =
             (answer, self.copy)
@@ -86,7 +89,8 @@ impl Standby {
             return;
         };
         let epoch = Epoch(copy.epoch.0.saturating_add(1));
-        // A directory that was rolled back has an epoch far below that of its record.
+        // Compare epochs too, so that a directory that was rolled back does not resume as the
+        // primary.
         let is_primary = record.copy == copy.id && record.epoch <= epoch;
         let is_in_sync = copy.mirror.is_some() && record.standby == copy.mirror;
         if record.process == self.process {
@@ -150,7 +154,7 @@ impl Machine for Standby {
     }
 }
 
-/// The interval at which a standby reads the record while it hears the primary.
+/// The interval at which a standby reads the record while it receives the primary's heartbeats.
 const READ_INTERVAL: Span = Span::secs(2);
 /// The interval between catalog calls while a standby tries to take over.
 const RETRY_INTERVAL: Span = Span::millis(500);

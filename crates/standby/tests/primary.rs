@@ -1,4 +1,6 @@
 //! Scripted tests of a primary, for cases that the simulator's `standby` profile does not generate.
+//! A *swap* is a compare-and-swap of the catalog's record, which *names* the standby once it is in
+//! sync.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Machine;
@@ -25,7 +27,7 @@ fn only_a_take_over_replaces_a_record_with_a_standby() {
         (found(5, 2, None), false, false),
         (found(6, 1, None), false, false),
     ] {
-        let may = [false, true].map(|takes_over| {
+        let allowed = [false, true].map(|takes_over| {
             PrimaryConfig {
                 own: own(),
                 takes_over,
@@ -33,7 +35,7 @@ fn only_a_take_over_replaces_a_record_with_a_standby() {
             .may_replace(&found)
         });
 
-        assert_eq!(may, [may_start, may_take_over], "{found:?}");
+        assert_eq!(allowed, [may_start, may_take_over], "{found:?}");
     }
 }
 
@@ -144,8 +146,8 @@ struct Script {
 }
 
 impl Script {
-    /// Returns a primary with ten records, and a pending swap that expects version 1 and names a
-    /// mirror.
+    /// Returns a primary with ten journal records, whose swap to name its standby is in flight and
+    /// expects version 1.
     fn naming_a_standby() -> (Script, MirrorId) {
         let primary = Primary::new(
             Time(0),

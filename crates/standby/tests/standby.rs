@@ -1,4 +1,4 @@
-//! Scripted tests of a standby.
+//! Tests of when a standby tries to take over, which it does by swapping the catalog's record.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Machine;
@@ -11,13 +11,13 @@ use muster_standby::{
 #[test]
 fn a_standby_that_returns_takes_over_only_after_a_new_silence() {
     let mut standby = Standby::new(Time(0), "p".to_owned(), 2, None);
-    let (returned, mirror) = (Time(0) + Span::secs(60), Some(MirrorId(9)));
+    let (installed_at, mirror) = (Time(0) + Span::secs(60), Some(MirrorId(9)));
     let copy = LocalCopy {
         id: CopyId(2),
         epoch: Epoch(1),
         mirror,
     };
-    standby.handle(returned, StandbyInput::Installed(copy), &mut Vec::new());
+    standby.handle(installed_at, StandbyInput::Installed(copy), &mut Vec::new());
     let record = PrimaryRecord {
         project: "p".to_owned(),
         epoch: Epoch(1),
@@ -26,7 +26,7 @@ fn a_standby_that_returns_takes_over_only_after_a_new_silence() {
         standby: mirror,
     };
 
-    let swaps = [Span::secs(1), PRIMARY_TIMEOUT].map(|later| {
+    let tried_take_over = [Span::secs(1), PRIMARY_TIMEOUT].map(|delay| {
         let (found, mut outputs) = (
             Recorded {
                 version: 3,
@@ -35,7 +35,7 @@ fn a_standby_that_returns_takes_over_only_after_a_new_silence() {
             Vec::new(),
         );
         standby.handle(
-            returned + later,
+            installed_at + delay,
             StandbyInput::Catalog(CatalogAnswer::Found(Some(found))),
             &mut outputs,
         );
@@ -45,7 +45,7 @@ fn a_standby_that_returns_takes_over_only_after_a_new_silence() {
         )
     });
 
-    assert_eq!(swaps, [false, true]);
+    assert_eq!(tried_take_over, [false, true]);
 }
 
 #[test]
@@ -63,13 +63,13 @@ fn a_standbys_own_sleep_does_not_count_as_silence_of_the_primary() {
         process: 1,
         standby: mirror,
     };
-    let (mut standby, woke) = (
+    let (mut standby, woke_at) = (
         Standby::new(Time(0), "p".to_owned(), 2, Some(copy)),
         Time(0) + Span::secs(3_600),
     );
-    standby.handle(woke, StandbyInput::WokeUp, &mut Vec::new());
+    standby.handle(woke_at, StandbyInput::WokeUp, &mut Vec::new());
 
-    let swaps = [1, 15].map(|seconds| {
+    let tried_take_over = [1, 15].map(|seconds| {
         let (found, mut outputs) = (
             CatalogAnswer::Found(Some(Recorded {
                 version: 3,
@@ -78,7 +78,7 @@ fn a_standbys_own_sleep_does_not_count_as_silence_of_the_primary() {
             Vec::new(),
         );
         standby.handle(
-            woke + Span::secs(seconds),
+            woke_at + Span::secs(seconds),
             StandbyInput::Catalog(found),
             &mut outputs,
         );
@@ -88,5 +88,5 @@ fn a_standbys_own_sleep_does_not_count_as_silence_of_the_primary() {
         )
     });
 
-    assert_eq!(swaps, [false, true]);
+    assert_eq!(tried_take_over, [false, true]);
 }
