@@ -1,4 +1,4 @@
-//! Tells the parent which tasks run and which are staged.
+//! Reports to the parent which tasks are running and which are staging (fetching their inputs).
 
 use std::collections::BTreeMap;
 
@@ -13,18 +13,19 @@ use muster_sched::{Debounce, send_now};
 use crate::attempts::AttemptStage;
 use crate::{Effect, Worker};
 
-/// What the parent has been told.
+/// The state of activity reporting, including what was last sent.
 #[derive(Debug, Default)]
 pub(crate) struct ActivityReports {
     batch_job: String,
     unoffered_cores: u32,
     pub debounce: Debounce,
-    /// The link of the last report, and its tasks.
+    /// The link that the last report went to, and the tasks that it listed.
     sent: Option<(LinkId, Vec<ReportedTask>)>,
     copies_bytes: u64,
     stalled_disks: Vec<StalledDisk>,
     stalls_noted_at: Time,
-    /// The costs of recent results, which are reported until the parent has acknowledged the results.
+    /// The accounting data of finished attempts, which is reported until the parent acknowledges
+    /// their results.
     pub result_costs: BTreeMap<AttemptId, RunCost>,
 }
 
@@ -41,9 +42,9 @@ impl Worker {
     /// Enables activity reports, which include the id of the worker's batch job, if any.
     #[must_use]
     pub fn with_activity(mut self, batch_job: Option<&str>) -> Self {
-        let letters = batch_job.unwrap_or_default().chars();
+        let chars = batch_job.unwrap_or_default().chars();
         self.activity = Some(Box::new(ActivityReports {
-            batch_job: letters
+            batch_job: chars
                 .filter(char::is_ascii_graphic)
                 .take(NAME_BYTES_MAX)
                 .collect(),
@@ -52,7 +53,8 @@ impl Worker {
         self
     }
 
-    /// Reports cores that the job pays for but the worker does not offer, so that they count as idle.
+    /// Sets the number of cores that the batch job pays for but the worker does not offer, so that
+    /// they are reported as idle.
     #[must_use]
     pub fn with_unoffered_cores(mut self, cores: u32) -> Self {
         if let Some(activity) = &mut self.activity {
@@ -61,7 +63,7 @@ impl Worker {
         self
     }
 
-    /// Ends a turn: reports the activity if that is due.
+    /// Reports the activity if the debounce timer has expired, and otherwise starts the timer.
     pub(crate) fn report_activity_if_due(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Some(activity) = &mut self.activity else {
             return;
@@ -85,26 +87,26 @@ impl Worker {
         let running = self
             .slots
             .running()
-            .map(|(key, since, used)| (key, Some(since), used));
-        let staged = self.attempts.iter().filter(|(_, attempt)| {
+            .map(|(key, started_at, used)| (key, Some(started_at), used));
+        let staging = self.attempts.iter().filter(|(_, attempt)| {
             matches!(
                 attempt.stage,
                 AttemptStage::Parked | AttemptStage::Staging { .. }
             )
         });
-        let staged = staged.map(|(key, _)| (*key, None, Resources::default()));
-        let tasks: Vec<_> = running.chain(staged).take(ACTIVE_TASKS_MAX).collect();
+        let staging = staging.map(|(key, _)| (*key, None, Resources::default()));
+        let tasks: Vec<_> = running.chain(staging).take(ACTIVE_TASKS_MAX).collect();
         let sent = Some((
             link,
-            tasks.iter().map(|(key, since, _)| (*key, *since)).collect(),
+            tasks.iter().map(|(key, started_at, _)| (*key, *started_at)).collect(),
         ));
         if activity.sent == sent && activity.copies_bytes == copies_bytes {
             return;
         }
         (activity.sent, activity.copies_bytes) = (sent, copies_bytes);
-        let tasks = tasks.into_iter().map(|(key, since, used)| ActiveTask {
+        let tasks = tasks.into_iter().map(|(key, started_at, used)| ActiveTask {
             key,
-            run_time: since.map(|since| now.since(since)),
+            run_time: started_at.map(|started_at| now.since(started_at)),
             cores_milli: used.cores_milli,
         });
         let running_costs = self

@@ -1,6 +1,7 @@
-//! The life of an attempt at a worker: staging, waiting, running.
+//! The life of an attempt at a worker: staging (fetching its inputs), waiting for resources, and
+//! running. A *run* is one execution of the attempt by the task runner.
 //!
-//! An attempt goes through these methods; the crate's documentation draws its stages.
+//! An attempt goes through these methods. The crate documentation has a diagram of its stages.
 //!
 //! 1. `accept` takes it from the parent, and `staging` requests its inputs.
 //! 2. `add_input` counts the arriving inputs, and `finish_staging` lets the attempt wait for
@@ -10,7 +11,8 @@
 //! 4. `finish_run` reports its end. An attempt that was recalled from a slot's queue, or found the
 //!    disk full (`full_disk`), waits again and keeps its attempt number.
 //!
-//! Its inputs are pinned in the cache from step 1 until `end_attempt`, except while it is parked.
+//! Its inputs are pinned in the cache from step 1 until `end_attempt`, except while it is *parked*,
+//! that is, waiting for disk space.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -34,7 +36,8 @@ use crate::devices::needs_any;
 use crate::slot_queue::{OpenSlot, ResourceWait};
 use crate::{Effect, RunId, RunnerCommand, StartRun, Worker};
 
-/// Waiting attempts that do not fit and are skipped in one turn, so that a turn's work is bounded.
+/// The maximum number of waiting attempts that one tick skips because they do not fit. This bounds
+/// the work per tick.
 const SKIPPED_MAX: usize = 64;
 /// A position in the order in which attempts start: by priority, then by arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,9 +57,9 @@ pub(crate) struct ActiveAttempt {
     pub stage: AttemptStage,
     /// Measures the run time while the attempt runs.
     pub clock: RunClock,
-    /// Why its run was told to exit.
+    /// Why the run was told to exit, if it was.
     pub stop: Option<StopCause>,
-    /// Whether its options have changed since it was handed to the task runner.
+    /// Whether the task's options have changed since it was handed to the task runner.
     pub is_revised: bool,
 }
 
@@ -83,7 +86,7 @@ pub(crate) enum AttemptStage {
 }
 
 impl Worker {
-    /// Takes an attempt. It replaces an earlier attempt at the same task.
+    /// Accepts an attempt from the parent. It replaces any earlier attempt at the same task.
     pub(crate) fn accept(
         &mut self,
         attempt: AttemptId,
@@ -93,16 +96,18 @@ impl Worker {
     ) {
         let AttemptId { key, attempt_no } = attempt;
         if let Some(active) = self.attempts.get(&key) {
-            // The master numbers attempts in order, so this is a duplicate or a late frame.
+            // Ignore a duplicate or late assignment. The master numbers attempts in increasing
+            // order.
             if active.attempt_no >= attempt_no {
                 return;
             }
             self.drop_attempt(key, out);
         }
-        let has_all = suffice(&self.config.features, &template)
+        let meets_requirements = suffice(&self.config.features, &template)
             && template.counted.times_in(&self.devices.counted) > 0;
-        if !self.config.people.allow(&template) || !has_all {
-            // Lost, not failed: another worker may serve the task.
+        if !self.config.people.allow(&template) || !meets_requirements {
+            // Report the attempt as lost instead of failed, because another worker may be able to
+            // run it.
             return self.report(attempt, AttemptEnd::Lost(Loss::NotServed));
         }
         self.accepted_count += 1;
@@ -149,8 +154,8 @@ impl Worker {
         let is_authoritative = parent.is_some_and(|parent| parent.peer.role == Role::Master);
         match (result, name) {
             (FetchResult::Absent, Some(name)) if is_authoritative => {
-                let ran = self.result_without_run(Err(Failure::InputMissing(name)));
-                self.report(id, AttemptEnd::Ran(ran));
+                let run_result = self.result_without_run(Err(Failure::InputMissing(name)));
+                self.report(id, AttemptEnd::Ran(run_result));
             }
             (FetchResult::DiskFull, _) if self.exceeds_disk(bytes) => {
                 self.report(id, AttemptEnd::TooLarge(bytes));
@@ -168,9 +173,9 @@ impl Worker {
             return;
         };
         if attempt.template.command == Command::Noop && attempt.body.argv.is_empty() {
-            let (id, mut ran) = (attempt.id(key), self.result_without_run(Ok(())));
-            self.end_attempt_with(key, &mut ran);
-            return self.report(id, AttemptEnd::Ran(ran));
+            let (id, mut run_result) = (attempt.id(key), self.result_without_run(Ok(())));
+            self.end_attempt_with(key, &mut run_result);
+            return self.report(id, AttemptEnd::Ran(run_result));
         }
         self.wait_for_resources(key);
     }
@@ -182,8 +187,8 @@ impl Worker {
         }
     }
 
-    /// Starts the attempts that fit, in order; one that does not fit lets smaller ones pass. Nothing starts while too many
-    /// results wait for a disconnected parent.
+    /// Starts the waiting attempts that fit, in order. Smaller attempts may overtake one that does
+    /// not fit. Nothing starts while the disk is stalled or too many results are unacknowledged.
     pub(crate) fn start_runs(&mut self, now: Time, out: &mut Vec<Effect>) {
         if self.results.len() < RESULTS_HELD_MAX && !self.is_stalled {
             self.fill_free_resources(now, out);
@@ -202,7 +207,8 @@ impl Worker {
     /// Starts attempts that fit into the free resources.
     fn fill_free_resources(&mut self, now: Time, out: &mut Vec<Effect>) {
         if self.attempts.is_empty() {
-            // Whatever filled the disk may be gone by the time there is work again.
+            // Lift the full-disk limits when idle, because whatever filled the disk may be gone by
+            // the time new work arrives.
             self.concurrent_max = usize::MAX;
             self.admission = Admission::default();
         }
@@ -220,17 +226,17 @@ impl Worker {
             usize::MAX => usize::MAX,
             max => max.saturating_sub(self.slots.running_count()),
         };
-        let (mut free, mut room) = (self.slots.free(), self.slots.room().min(allowed));
+        let (mut free, mut runs_left) = (self.slots.free(), self.slots.room().min(allowed));
         let (mut chosen, mut skipped) = (Vec::new(), 0);
         for position in &self.waiting {
             let Some(attempt) = self.attempts.get(&position.key) else {
                 continue;
             };
-            if room == 0 || skipped == SKIPPED_MAX {
+            if runs_left == 0 || skipped == SKIPPED_MAX {
                 break;
             }
             let request = self.request_of(attempt);
-            // GPUs are counted with the devices, because runs may share one.
+            // Leave GPUs out here. `devices` allocates them, because runs may share one.
             let resources = Resources {
                 gpus: 0,
                 ..request.resources
@@ -242,7 +248,7 @@ impl Worker {
                 )
             {
                 free = free.minus(&resources);
-                room -= 1;
+                runs_left -= 1;
                 chosen.push((*position, resources, grant));
             } else {
                 skipped += 1;
@@ -256,10 +262,11 @@ impl Worker {
         }
     }
 
-    /// Queues attempts, strictly in order, in slots whose resources match exactly. Attempts that
-    /// report their start or need a device are never queued.
+    /// Queues attempts, strictly in order, behind running attempts with exactly the same resources.
+    /// Attempts that must report their start or need a device are never queued.
     fn fill_queues(&mut self, now: Time, out: &mut Vec<Effect>) {
-        // Queued runs would bypass the concurrency limit that applies while disk space is short.
+        // Do not queue while disk space is short, because queued runs would bypass the concurrency
+        // limit.
         if self.waiting.is_empty() || self.short_of_space.is_some() {
             return;
         }
@@ -329,8 +336,8 @@ impl Worker {
         out.push(Output::Local(RunnerCommand::Start(Box::new(spec))));
     }
 
-    /// Handles the end of a run: reports its result, or lets its attempt wait again. `end` is none if the run was recalled
-    /// before it started.
+    /// Handles the end of a run: reports its result, or lets its attempt wait again. `end` is
+    /// `None` if the run was recalled from a slot's queue before it started.
     pub(crate) fn finish_run(
         &mut self,
         now: Time,
@@ -338,25 +345,26 @@ impl Worker {
         end: Option<AttemptEnd>,
         out: &mut Vec<Effect>,
     ) {
-        if let Some(AttemptEnd::Ran(ran)) = &end {
-            self.slots.add_wall(ran.measured.wall);
+        if let Some(AttemptEnd::Ran(run_result)) = &end {
+            self.slots.add_wall(run_result.measured.wall);
             self.count_success();
         }
-        // `drop_attempt` has pinned these until the run is certainly over.
+        // Release the inputs that `drop_attempt` kept pinned for this run.
         for file in self.abandoned_inputs.remove(&run).into_iter().flatten() {
             self.cache.unpin(file.digest);
         }
         self.devices.release(run);
         let abandoned = self.abandoned_in_place.remove(&run);
         let Some(key) = self.slots.remove(now, run) else {
-            if let Some(AttemptEnd::Ran(ran)) = end {
+            if let Some(AttemptEnd::Ran(run_result)) = end {
                 if let Some(attempt) = abandoned
-                    && ran.has_overlapped()
+                    && run_result.has_overlapped()
                 {
-                    return self.report_run(attempt, ran);
+                    return self.report_run(attempt, run_result);
                 }
-                // The run ended by itself before it was killed: no attempt needs its files.
-                ran.files().for_each(|file| self.add_unneeded_file(file));
+                // The attempt was dropped, but its run finished before the kill. Let the cache
+                // evict its files.
+                run_result.files().for_each(|file| self.add_unneeded_file(file));
             }
             return;
         };
@@ -380,35 +388,36 @@ impl Worker {
                 end = self.confirm_too_large(key, bytes);
             }
         }
-        if let AttemptEnd::Ran(ran) = &mut end {
-            self.note_working_kind(now, key, ran);
-            self.end_attempt_with(key, ran);
+        if let AttemptEnd::Ran(run_result) = &mut end {
+            self.note_working_kind(now, key, run_result);
+            self.end_attempt_with(key, run_result);
         } else {
             self.end_attempt(key);
         }
         match end {
-            AttemptEnd::Ran(ran) if stop == Some(StopCause::Vacated) && !ran.has_overlapped() => {
-                self.report_vacated(id, ran)
+            AttemptEnd::Ran(run_result) if stop == Some(StopCause::Vacated) && !run_result.has_overlapped() => {
+                self.report_vacated(id, run_result)
             }
-            AttemptEnd::Ran(ran) => self.report_run(id, ran),
+            AttemptEnd::Ran(run_result) => self.report_run(id, run_result),
             AttemptEnd::Lost(_) | AttemptEnd::TooLarge(_) => self.report(id, end),
         }
     }
 
-    /// Reports a result of the task runner.
-    pub(crate) fn report_run(&mut self, attempt: AttemptId, mut ran: Arc<RunResult>) {
-        let result = Arc::make_mut(&mut ran);
+    /// Adds this worker's details to a result from the task runner, and reports it.
+    pub(crate) fn report_run(&mut self, attempt: AttemptId, mut run_result: Arc<RunResult>) {
+        let result = Arc::make_mut(&mut run_result);
         result.worker.clone_from(&self.config.name);
         result.measured.processor_level = processor_level(&self.config.features);
         if result.listed_count() > FILES_PER_TASK_MAX || result.weight() > BODY_BYTES_MAX {
-            // A report with all these names would not fit a frame.
+            // Fail the attempt and drop its files, because a report that lists them all would not
+            // fit in a frame.
             result.files().for_each(|file| self.add_unneeded_file(file));
             (result.outputs, result.interruption) = (Vec::new(), None);
             result.dropped_files.clear();
             result.lower_limits.clear();
             result.result = Err(Failure::TooMuchOutput);
         }
-        self.report(attempt, AttemptEnd::Ran(ran));
+        self.report(attempt, AttemptEnd::Ran(run_result));
     }
 
     /// Returns the result of an attempt for which nothing was executed.
@@ -416,13 +425,13 @@ impl Worker {
         Arc::new(RunResult::without_run(self.config.name.clone(), result))
     }
 
-    /// Adds a file to the cache that no attempt needs, so that it is evicted in time.
+    /// Registers an unneeded file with the cache, so that it is eventually evicted.
     pub(crate) fn add_unneeded_file(&mut self, file: FileRef) {
         self.cache.insert_pinned(file);
         self.cache.unpin(file.digest);
     }
 
-    /// Drops an attempt: does not start it, or kills its run.
+    /// Drops an attempt without reporting it, and kills its run if it has one.
     pub(crate) fn drop_attempt(&mut self, key: TaskKey, out: &mut Vec<Effect>) {
         let Some(attempt) = self.attempts.get(&key) else {
             return;
@@ -446,8 +455,8 @@ impl Worker {
                         .for_each(|file| self.cache.insert_pinned(*file));
                     self.abandoned_inputs.insert(run, files);
                 }
-                // A worker that leaves has ten seconds in all, whatever grace the task has asked
-                // for.
+                // Cap the task's grace time during shutdown, because the worker has only ten
+                // seconds in total.
                 let grace_max = if self.is_draining {
                     LEAVING_GRACE_MAX
                 } else {
@@ -460,29 +469,30 @@ impl Worker {
     }
 
     /// Flags a failed result if another task of the same template has been running here for at
-    /// least `AT_ONCE_MAX`.
-    fn note_working_kind(&self, now: Time, key: TaskKey, ran: &mut Arc<RunResult>) {
-        let Some(failed) = self.attempts.get(&key).filter(|_| ran.result.is_err()) else {
+    /// least `AT_ONCE_MAX`. This tells the parent that the host can run such tasks.
+    fn note_working_kind(&self, now: Time, key: TaskKey, run_result: &mut Arc<RunResult>) {
+        let Some(failed) = self.attempts.get(&key).filter(|_| run_result.result.is_err()) else {
             return;
         };
-        let works = self.attempts.iter().any(|(other_key, other)| {
+        let has_working_sibling = self.attempts.iter().any(|(other_key, other)| {
             *other_key != key
                 && Arc::ptr_eq(&other.template, &failed.template)
                 && matches!(other.stage, AttemptStage::Running { .. })
                 && other.clock.read(now) >= other.body.saved_time() + AT_ONCE_MAX
         });
-        if works {
-            Arc::make_mut(ran).kind_works_here = true;
+        if has_working_sibling {
+            Arc::make_mut(run_result).kind_works_here = true;
         }
     }
 
-    /// Removes a finished attempt, records its cost, and copies its lease's basis into the result.
-    fn end_attempt_with(&mut self, key: TaskKey, ran: &mut Arc<RunResult>) {
+    /// Removes a finished attempt and records its cost. Also copies into the result its `basis`,
+    /// which identifies the predecessor results that it used.
+    fn end_attempt_with(&mut self, key: TaskKey, run_result: &mut Arc<RunResult>) {
         let Some(attempt) = self.end_attempt(key) else {
             return;
         };
-        self.cache.drop_superseded(&attempt.body, ran);
-        if ran.measured.wall >= METERED_RUN_MIN
+        self.cache.drop_superseded(&attempt.body, run_result);
+        if run_result.measured.wall >= METERED_RUN_MIN
             && let Some(activity) = &mut self.activity
         {
             activity
@@ -492,7 +502,7 @@ impl Worker {
         if let Some(progress) = attempt.body.progress {
             self.has_urgent_report |= progress.is_awaited;
             if let Some(lease) = progress.lease_ahead {
-                Arc::make_mut(ran).basis = lease.basis;
+                Arc::make_mut(run_result).basis = lease.basis;
             }
         }
     }
@@ -512,7 +522,8 @@ impl Worker {
         Some(attempt)
     }
 
-    /// What an attempt occupies: what it asks for, or the whole worker if it asks for no resources.
+    /// Returns the resources that an attempt occupies: its request, or the whole worker if it
+    /// requests nothing.
     fn request_of(&self, attempt: &ActiveAttempt) -> Request {
         let mut request = attempt.template.request();
         if request.resources == Resources::default() {
@@ -549,8 +560,8 @@ impl ActiveAttempt {
         }
     }
 
-    /// Whether the parent needs a start report: to detect stragglers, rate-limit starts or measure
-    /// a link.
+    /// Returns whether the parent needs a start report, to detect slow attempts, rate-limit starts
+    /// or measure a link's speed.
     fn is_start_reported(&self) -> bool {
         self.template.policy.fast_abort_percent.is_some()
             || self.template.start_interval.is_some()
@@ -571,35 +582,35 @@ impl ActiveAttempt {
     /// Builds the task runner's command for this attempt.
     fn start_run(&self, key: TaskKey, run: RunId, after: Option<RunId>) -> StartRun {
         let template = &self.template;
-        let own = &self.body.argv;
+        let task_specific = &self.body.argv;
         let (argv, call) = match &template.command {
-            Command::Call(server) => (server.clone(), Some(own.clone())),
-            command if own.is_empty() => (command.argv().cloned().unwrap_or_default(), None),
-            Command::Exec(_) | Command::Noop => (own.clone(), None),
+            Command::Call(server) => (server.clone(), Some(task_specific.clone())),
+            command if task_specific.is_empty() => (command.argv().cloned().unwrap_or_default(), None),
+            Command::Exec(_) | Command::Noop => (task_specific.clone(), None),
         };
         let software = self.body.software.as_ref().or(template.software.as_ref());
-        // A task's own input overrides a template input of the same name. Archives are all
-        // unpacked.
-        let own = self.body.inputs.iter();
-        let own = own.filter(|input| input.kind != InputKind::Archive);
-        let own: BTreeSet<&RelPath> = own.map(|input| &input.name).collect();
+        // A task's own input overrides a template input of the same name, except that all archives
+        // are unpacked. Inputs produced by other tasks override both.
+        let task_specific = self.body.inputs.iter();
+        let task_specific = task_specific.filter(|input| input.kind != InputKind::Archive);
+        let task_specific: BTreeSet<&RelPath> = task_specific.map(|input| &input.name).collect();
         let is_replaced =
-            |input: &&InputFile| input.kind != InputKind::Archive && own.contains(&input.name);
+            |input: &&InputFile| input.kind != InputKind::Archive && task_specific.contains(&input.name);
         let shared = template.inputs.iter().filter(|input| !is_replaced(input));
-        let made = self.body.made_inputs();
-        let made_names: BTreeSet<&str> = made.iter().map(|input| input.name.as_str()).collect();
-        let is_made = |input: &&InputFile| {
+        let received = self.body.made_inputs();
+        let received_names: BTreeSet<&str> = received.iter().map(|input| input.name.as_str()).collect();
+        let is_shadowed = |input: &&InputFile| {
             let name = input.name.as_str();
-            let mut tops = name
+            let mut prefixes = name
                 .match_indices('/')
-                .map(|(at, _)| &name[..at])
+                .map(|(index, _)| &name[..index])
                 .chain([name]);
-            !made.is_empty() && tops.any(|top| made_names.contains(top))
+            !received.is_empty() && prefixes.any(|prefix| received_names.contains(prefix))
         };
         let inputs = shared
             .chain(&self.body.inputs)
-            .filter(|input| !is_made(input));
-        let inputs = inputs.chain(made.iter().flat_map(|input| &input.files));
+            .filter(|input| !is_shadowed(input));
+        let inputs = inputs.chain(received.iter().flat_map(|input| &input.files));
         // Time that earlier attempts were charged for counts against the same time limit.
         let charged = self
             .body
@@ -615,7 +626,7 @@ impl ActiveAttempt {
             template: Arc::clone(template),
             inputs: inputs.cloned().collect(),
             direct_inputs: self.body.direct_inputs.to_vec(),
-            made_inputs: made.to_vec(),
+            made_inputs: received.to_vec(),
             checkpoint: None,
             outputs: outputs.cloned().collect(),
             resources: template.resources,

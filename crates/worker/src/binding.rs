@@ -1,9 +1,10 @@
 //! The environment variables that make an OpenMP program bind its threads to CPUs.
 //!
-//! The program starts with the first CPU on which it may run, so unpinned tasks would all choose the
-//! same CPU. Such a task is therefore pinned, or else its binding is switched off.
+//! Such a program binds its threads starting from the first CPU that it may use, so unpinned tasks
+//! would all pile onto the same CPUs. The worker therefore pins the task to its own CPUs, or else
+//! switches the binding off.
 
-/// The variables of the OpenMP standard, of GCC and of Intel's compilers.
+/// The binding variables defined by the OpenMP standard, GCC and Intel's compilers.
 pub const VARIABLES: [&str; 4] = [
     "OMP_PROC_BIND",
     "OMP_PLACES",
@@ -19,7 +20,8 @@ pub fn is_requested(environment: &[(String, String)]) -> Option<bool> {
     settings.map(|(_, value)| !is_off(value)).max()
 }
 
-/// Keeps the binding of a task within `cpus`, or switches the binding off if `cpus` is empty.
+/// Edits a task's environment so that its binding stays within `cpus`, or switches the binding off
+/// if `cpus` is empty.
 pub fn confine(environment: &mut Vec<(String, String)>, cpus: &[u32]) {
     environment.retain_mut(|(name, value)| {
         if !VARIABLES.contains(&name.as_str()) || is_off(value) {
@@ -31,19 +33,20 @@ pub fn confine(environment: &mut Vec<(String, String)>, cpus: &[u32]) {
             }
             return true;
         }
-        // A list of CPUs is the same for all tasks, so it cannot name this task's CPUs.
-        let names_cpus = !value.starts_with(char::is_alphabetic)
+        // Remove an explicit CPU list. It is the same for all tasks, so it cannot match this task's
+        // CPUs.
+        let is_explicit_list = !value.starts_with(char::is_alphabetic)
             || value.contains("proclist")
             || value.contains("norespect");
-        !cpus.is_empty() && !names_cpus
+        !cpus.is_empty() && !is_explicit_list
     });
 }
 
 fn is_off(value: &str) -> bool {
     value.is_empty()
-        || value.split(',').any(|word| {
+        || value.split(',').any(|item| {
             ["false", "none", "disabled"]
                 .iter()
-                .any(|off| word.trim().eq_ignore_ascii_case(off))
+                .any(|off| item.trim().eq_ignore_ascii_case(off))
         })
 }

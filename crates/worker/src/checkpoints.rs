@@ -1,4 +1,6 @@
-//! Decides when an attempt with checkpoints is stopped, and how it is then reported.
+//! Decides when a checkpointing attempt is stopped, and how it is then reported. To *vacate* an
+//! attempt is to stop it so that it can continue elsewhere. Its *grace time* is how long it gets to
+//! save its state.
 
 use std::sync::Arc;
 
@@ -12,14 +14,14 @@ use crate::attempts::{ActiveAttempt, AttemptStage, StopCause};
 use crate::{CheckpointRun, Effect, RunnerCommand, Worker};
 
 impl Worker {
-    /// Returns the longest grace time of the runs that save their state when the worker leaves.
+    /// Returns the longest grace time among the running attempts that save a checkpoint.
     pub fn saving_time(&self) -> Span {
         let running = self
             .attempts
             .values()
             .filter(|attempt| matches!(attempt.stage, AttemptStage::Running { .. }));
-        let saving = running.filter(|attempt| attempt.template.checkpoint);
-        saving
+        let checkpointing = running.filter(|attempt| attempt.template.checkpoint);
+        checkpointing
             .map(|attempt| attempt.template.grace_time())
             .max()
             .unwrap_or_default()
@@ -32,7 +34,8 @@ impl Worker {
         }
     }
 
-    /// Returns an attempt to the parent. A running one with checkpoints saves its state first.
+    /// Gives an attempt back to the parent. If it is running and uses checkpoints, it saves its
+    /// state first.
     pub(crate) fn vacate(&mut self, id: AttemptId, out: &mut Vec<Effect>) {
         let attempt = self.attempts.get_mut(&id.key);
         let Some(attempt) = attempt.filter(|attempt| attempt.attempt_no == id.attempt_no) else {
@@ -49,19 +52,20 @@ impl Worker {
 
     /// Reports the result of a vacated attempt. Without a new checkpoint the attempt is lost,
     /// because its exit status and files may come from an interrupted program.
-    pub(crate) fn report_vacated(&mut self, id: AttemptId, mut ran: Arc<RunResult>) {
-        if ran.result.is_ok() || ran.result == Err(Failure::TimeLimit) {
-            self.report_run(id, ran);
-        } else if ran.checkpoint().is_some() {
-            Arc::make_mut(&mut ran).result = Err(Failure::Cancelled);
-            self.report_run(id, ran);
+    pub(crate) fn report_vacated(&mut self, id: AttemptId, mut run_result: Arc<RunResult>) {
+        if run_result.result.is_ok() || run_result.result == Err(Failure::TimeLimit) {
+            self.report_run(id, run_result);
+        } else if run_result.checkpoint().is_some() {
+            Arc::make_mut(&mut run_result).result = Err(Failure::Cancelled);
+            self.report_run(id, run_result);
         } else {
-            ran.files().for_each(|file| self.add_unneeded_file(file));
+            run_result.files().for_each(|file| self.add_unneeded_file(file));
             self.report(id, AttemptEnd::Lost(Loss::Evicted));
         }
     }
 
-    /// Returns how a run that starts now continues and is stopped, if its task has checkpoints.
+    /// Returns the checkpoint that a run starting now resumes from, and when to stop it for the
+    /// next one. Returns `None` if the task does not use checkpoints.
     pub(crate) fn checkpoint_run(
         &self,
         now: Time,
@@ -75,17 +79,18 @@ impl Worker {
         let interval = template
             .checkpoint_interval
             .map(|configured| previous.next_interval(configured));
-        // The whole grace time must fit before the end of the worker's job. A run that would be
-        // shorter than its grace time is not stopped early, so the task is not stopped in a loop.
-        // A batch job has nothing to save, and may finish in that time.
+        // Stop the run early enough that its whole grace time fits before the worker exits. Skip
+        // this if the run would be shorter than its grace time, or the task would be stopped over
+        // and over. Also skip it for a task that is a batch job, which has nothing to save and may
+        // still finish.
         let grace = template.grace_time();
-        let left = self
+        let time_left = self
             .config
             .ends
             .filter(|_| template.batch_job.is_none())
             .map(|ends| ends.since(now + grace));
-        let before_end = left.filter(|left| *left >= grace && grace > LEAVING_GRACE_MAX);
-        let stop_after = interval.into_iter().chain(before_end).min();
+        let stop_before_exit = time_left.filter(|time_left| *time_left >= grace && grace > LEAVING_GRACE_MAX);
+        let stop_after = interval.into_iter().chain(stop_before_exit).min();
         Some(Box::new(CheckpointRun {
             previous,
             stop_after,

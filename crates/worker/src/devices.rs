@@ -1,4 +1,5 @@
-//! Allocates a worker's CPUs, GPUs and counted resources to attempts.
+//! Allocates a worker's CPUs, GPUs and counted resources (named quantities such as licences) to
+//! runs.
 
 use std::collections::BTreeMap;
 
@@ -9,21 +10,21 @@ use muster_proto::task::Template;
 use crate::RunId;
 use crate::{Pinning, Topology, binding};
 
-/// What the worker has, and what is in use.
+/// The worker's devices and their current use.
 #[derive(Debug, Default)]
 pub(crate) struct Devices {
     gpus: u32,
-    /// The thousandths in use of each GPU that is not idle.
+    /// For each busy GPU, the share in use, in thousandths.
     gpu_use: BTreeMap<u32, u32>,
     topology: Topology,
-    /// The number of runs, running or queued in one slot, that are pinned to each busy CPU.
+    /// For each busy CPU, the number of runs pinned to it: one running, and any queued behind it.
     cpu_use: BTreeMap<u32, u32>,
     pub counted: Counted,
     counted_use: Counted,
     grants: BTreeMap<RunId, DeviceGrant>,
 }
 
-/// What one run occupies.
+/// The devices allocated to one run.
 #[derive(Debug, Default)]
 pub(crate) struct DeviceGrant {
     cpus: Vec<u32>,
@@ -71,13 +72,13 @@ impl Devices {
         if !needs_any(request) && cpu_count == 0 {
             return Some(DeviceGrant::default());
         }
-        let (wanted, milli_of_each) =
+        let (gpu_count, gpu_share) =
             (request.resources.gpus as usize, request.milli_of_each_gpu());
-        let shared = self
+        let shareable = self
             .gpu_use
             .iter()
-            .filter(|(_, used)| **used + milli_of_each <= WHOLE_GPU);
-        let fullest = shared.max_by_key(|(_, used)| **used).map(|(gpu, _)| *gpu);
+            .filter(|(_, used)| **used + gpu_share <= WHOLE_GPU);
+        let fullest = shareable.max_by_key(|(_, used)| **used).map(|(gpu, _)| *gpu);
         let idle = (0..self.gpus).filter(|gpu| !self.gpu_use.contains_key(gpu));
         let (near, far): (Vec<u32>, Vec<u32>) =
             idle.partition(|gpu| cpu_count == 0 || self.free_cpus_near(*gpu) >= cpu_count);
@@ -85,9 +86,9 @@ impl Devices {
             .into_iter()
             .chain(near)
             .chain(far)
-            .take(wanted)
+            .take(gpu_count)
             .collect();
-        if gpus.len() < wanted
+        if gpus.len() < gpu_count
             || request
                 .counted
                 .times_in_remaining(&self.counted_use, &self.counted)
@@ -96,7 +97,7 @@ impl Devices {
             return None;
         }
         for gpu in &gpus {
-            *self.gpu_use.entry(*gpu).or_default() += milli_of_each;
+            *self.gpu_use.entry(*gpu).or_default() += gpu_share;
         }
         self.counted_use.add(&request.counted, 1);
         let cpus = self
@@ -106,7 +107,7 @@ impl Devices {
         Some(DeviceGrant {
             cpus,
             gpus,
-            milli_of_each,
+            milli_of_each: gpu_share,
             counted: request.counted.clone(),
         })
     }
@@ -141,14 +142,14 @@ impl Devices {
         self.grants.get(&run).map_or(&[], |grant| &grant.cpus)
     }
 
-    /// Notes the run that has a grant.
+    /// Associates a grant from `take` with its run.
     pub fn assign(&mut self, run: RunId, grant: DeviceGrant) {
         if !grant.cpus.is_empty() || !grant.gpus.is_empty() || !grant.counted.is_empty() {
             self.grants.insert(run, grant);
         }
     }
 
-    /// Returns the number of GPUs of which runs occupy at least a share.
+    /// Returns the number of GPUs that are at least partly in use.
     pub fn used_gpus(&self) -> u32 {
         self.gpu_use.len() as u32
     }
@@ -168,7 +169,7 @@ impl Devices {
             .unwrap_or_default()
     }
 
-    /// Frees what a run has occupied.
+    /// Frees a run's devices.
     pub fn release(&mut self, run: RunId) {
         let Some(grant) = self.grants.remove(&run) else {
             return;
@@ -187,7 +188,7 @@ impl Devices {
     }
 }
 
-/// Whether a request needs a GPU or a counted resource.
+/// Returns whether a request needs a GPU or a counted resource.
 #[inline]
 pub(crate) fn needs_any(request: &Request) -> bool {
     request.resources.gpus > 0 || !request.counted.is_empty()
@@ -218,7 +219,7 @@ mod tests {
         Some(devices.gpus_of(RunId(run)))
     }
 
-    /// Returns a host with one GPU per NUMA node, and the number of threads per core.
+    /// Returns a random host with one GPU per NUMA node, and its number of threads per core.
     fn draw_topology(rng: &mut Rng) -> (Topology, usize) {
         let (nodes, threads) = (*rng.pick(&[1, 2, 4]), *rng.pick(&[1, 2, 4]));
         let cores = nodes * rng.pick(&[1, 3, 8]);
@@ -285,23 +286,23 @@ mod tests {
                     .take(&request(gpus, 0), count)
                     .expect("a task never waits for CPUs");
 
-                let own = Vec::from_iter(
+                let granted_cpus = Vec::from_iter(
                     free.iter()
                         .copied()
                         .filter(|cpu| grant.cpus.contains(&cpu.number)),
                 );
                 let expected = if free.len() < count { 0 } else { count };
                 assert_eq!(
-                    (own.len(), grant.cpus.len()),
+                    (granted_cpus.len(), grant.cpus.len()),
                     (expected, expected),
                     "seed {seed}"
                 );
                 let fits = |node: u32| free.iter().filter(|cpu| cpu.node == node).count() >= count;
                 if (0..nodes).any(fits) {
-                    let node = own[0].node;
-                    assert!(own.iter().all(|cpu| cpu.node == node), "seed {seed}");
+                    let node = granted_cpus[0].node;
+                    assert!(granted_cpus.iter().all(|cpu| cpu.node == node), "seed {seed}");
                     let possible = whole_cores(&free, node, threads).min(count / threads);
-                    assert_eq!(whole_cores(&own, node, threads), possible, "seed {seed}");
+                    assert_eq!(whole_cores(&granted_cpus, node, threads), possible, "seed {seed}");
                 }
                 if gpus > 0
                     && idle
@@ -310,7 +311,7 @@ mod tests {
                 {
                     assert_eq!(
                         host.gpu_nodes[grant.gpus[0] as usize],
-                        Some(own[0].node),
+                        Some(granted_cpus[0].node),
                         "seed {seed}"
                     );
                 }

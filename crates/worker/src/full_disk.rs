@@ -1,8 +1,9 @@
-//! Handles attempts that run out of disk space (W4).
+//! Handles attempts that run out of disk space. They are retried without using up the task's
+//! retries (guarantee W4).
 //!
 //! The worker retries locally with more free space: first after evicting unused cache files, then
 //! with fewer concurrent tasks, and finally alone. Only then does it return the attempt to the
-//! parent.
+//! parent. An attempt that waits for space without holding its inputs is *parked*.
 
 use muster_proto::machine::Output;
 use muster_proto::outcome::{AttemptEnd, Loss};
@@ -12,7 +13,7 @@ use muster_sched::input_bytes;
 
 use crate::{Effect, RunnerCommand, Worker, forget};
 
-/// The pause before the next run when the disk was full although no other run was running.
+/// The pause before the next run, after a run found the disk full while it ran alone.
 const FULL_DISK_PAUSE: Span = Span::secs(1);
 /// How long a parked attempt waits for running attempts to free disk space.
 const PARKED_MAX: Span = Span(muster_proto::limits::IDLE_FIT_MAX.0 / 2);
@@ -25,33 +26,34 @@ impl Worker {
     pub(crate) fn set_space(&mut self, now: Time, space: DiskSpace, out: &mut Vec<Effect>) {
         self.cache.set_space(now, space);
         if space.was_full {
-            // The write may have been that of another worker on the same disk.
+            // Free everything unused, because the failed write may have come from another worker on
+            // the same disk.
             self.delete_idle_files(out);
         } else if space.is_short() {
             out.push(Output::Local(RunnerCommand::FreeSpace));
         }
     }
 
-    /// Counts the copies of a slot against the cache. Idle copies are deleted if they leave no
-    /// space for their originals.
+    /// Counts a slot's private copies of input files against the cache limit. Unused copies are
+    /// deleted if they leave no space for the originals.
     pub(crate) fn set_copies(&mut self, slot: u32, bytes: u64, out: &mut Vec<Effect>) {
         let has_grown = self.copies.insert(slot, bytes).unwrap_or(0) < bytes;
-        let all = self.copies_bytes();
-        if all.saturating_add(bytes) <= self.cache.configured_bytes() {
-            self.cache.set_other_bytes(all);
+        let total_bytes = self.copies_bytes();
+        if total_bytes.saturating_add(bytes) <= self.cache.configured_bytes() {
+            self.cache.set_other_bytes(total_bytes);
         } else if has_grown {
             out.push(Output::Local(RunnerCommand::FreeSpace));
         }
     }
 
-    /// Returns the bytes of the copies of all slots.
+    /// Returns the total size of the input copies in all slots.
     pub(crate) fn copies_bytes(&self) -> u64 {
         self.copies
             .values()
             .fold(0, |sum, bytes| sum.saturating_add(*bytes))
     }
 
-    /// Deletes all files that are kept for later runs. Returns whether the cache had any.
+    /// Deletes all unused cache files and input copies. Returns whether the cache had any.
     pub(crate) fn delete_idle_files(&mut self, out: &mut Vec<Effect>) -> bool {
         let idle = self.cache.evict_all();
         out.extend(idle.iter().copied().map(forget));
@@ -65,11 +67,11 @@ impl Worker {
         if self.short_of_space.replace(key) != Some(key) {
             self.full_disk_retries = 0;
         }
-        let others = self.slots.running_count();
-        if others > 0 {
-            // The disk limits concurrency more than the resources do. Retry when another run has
-            // ended.
-            (self.concurrent_max, self.successes) = (others, 0);
+        let other_runs = self.slots.running_count();
+        if other_runs > 0 {
+            // Limit concurrency to the runs that are still going, so that this attempt is retried
+            // when one of them ends.
+            (self.concurrent_max, self.successes) = (other_runs, 0);
             self.delete_idle_files(out);
             return true;
         }
@@ -77,13 +79,13 @@ impl Worker {
         self.park_all_but(key, out)
     }
 
-    /// Returns the end of an attempt whose last run has filled the disk with `bytes`. It is too
-    /// large only if that run had the disk to itself.
+    /// Decides how to report an attempt that filled the disk with `bytes`. It counts as too large
+    /// only if it had the disk to itself.
     pub(crate) fn confirm_too_large(&mut self, key: TaskKey, bytes: u64) -> AttemptEnd {
         let holds_results = self
             .results
             .values()
-            .any(|ran| ran.files().next().is_some());
+            .any(|run_result| run_result.files().next().is_some());
         let Some(attempt) = self
             .attempts
             .get(&key)
@@ -91,28 +93,29 @@ impl Worker {
         else {
             return AttemptEnd::Lost(Loss::DiskFull);
         };
-        // This task was the reason to run fewer at once.
+        // Lift the concurrency limit, because this task was the cause.
         self.concurrent_max = usize::MAX;
-        // An attempt that could not start had no space for a second copy of its inputs.
+        // Add the cached inputs to the sandbox's size. The sandbox needs at least a second copy of
+        // them, even if the attempt never started.
         let inputs = input_bytes(&attempt.template, &attempt.body);
         AttemptEnd::TooLarge(bytes.max(inputs).saturating_add(inputs))
     }
 
-    /// Whether inputs of this size, which the disk has refused, are too large for it. On a disk
-    /// that others have filled, they may fit later.
+    /// Returns whether inputs of this size can never fit. If other users have filled the disk, they
+    /// may fit later.
     pub(crate) fn exceeds_disk(&self, bytes: u64) -> bool {
         let space = self.cache.space();
-        let empty = DiskSpace::new(
+        let without_cache = DiskSpace::new(
             space.total_bytes,
             space.free_bytes + self.cache.bytes_stored(),
         );
         bytes > self.config.shape.disk_bytes
             || space.is_too_small_for(bytes)
-            || !empty.is_short() && bytes > empty.free_bytes
+            || !without_cache.is_short() && bytes > without_cache.free_bytes
     }
 
-    /// Hands back attempts that have waited too long for disk space. The parent considers them
-    /// running, and would not give them to a free worker (S1).
+    /// Gives back attempts that have waited too long for disk space. The parent considers them
+    /// running, and would otherwise leave a free worker idle (guarantee S1).
     pub(crate) fn return_parked(&mut self, now: Time) {
         let first = self
             .admission

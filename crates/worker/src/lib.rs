@@ -1,5 +1,5 @@
-//! The state machine of a worker: takes attempts, stages their inputs, runs as many as fit, and
-//! keeps each result until its parent has it.
+//! The worker's state machine. It accepts task attempts, stages (fetches) their inputs, runs as
+//! many as fit, and keeps each result until its parent has acknowledged it.
 //!
 //! ```text
 //!          assigned            inputs here             resources free          ended
@@ -14,7 +14,8 @@
 //! continues and reports later.
 //!
 //! The driver's task runner handles processes, sandboxes and files. It carries out
-//! [`RunnerCommand`]s and answers with [`RunnerEvent`]s.
+//! [`RunnerCommand`]s and answers with [`RunnerEvent`]s. An attempt that has been handed to the
+//! runner is called a *run*.
 //!
 //! # Where to change what
 //!
@@ -70,7 +71,7 @@ use crate::attempts::{ActiveAttempt, StartPosition};
 use crate::devices::Devices;
 use crate::slot_queue::SlotQueues;
 
-/// A request of a worker to its driver.
+/// An effect that the worker asks its driver to perform.
 pub type Effect = Output<Never, RunnerCommand>;
 
 /// The settings of a worker.
@@ -80,13 +81,13 @@ pub struct WorkerConfig {
     pub name: String,
     /// The host name, which is matched against the preferred hosts of tasks.
     pub host: String,
-    /// The resources of the worker.
+    /// The worker's total resources.
     pub shape: Resources,
-    /// Bytes that its cache may hold beyond the needed files.
+    /// The maximum size of the cached files that no attempt currently needs.
     pub cache_bytes_max: u64,
     /// When the worker exits on its own, if it has a time limit.
     pub ends: Option<Time>,
-    /// The people whose tasks it runs.
+    /// The users whose tasks the worker may run.
     pub people: ServedPeople,
     /// The features that the worker offers to tasks.
     pub features: BTreeSet<String>,
@@ -99,52 +100,55 @@ pub struct Worker {
     parent: Option<ParentLink>,
     has_lost_parent: bool,
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
-    /// The greatest epoch of each master, and the time since which it is known.
+    /// The highest epoch seen from each master, and when it was first seen.
     epochs: SmallMap<MasterId, (Epoch, Time)>,
     attempts: BTreeMap<TaskKey, Box<ActiveAttempt>>,
     /// Staged attempts that wait for resources, in the order in which they start.
     waiting: BTreeSet<StartPosition>,
     slots: SlotQueues,
     devices: Devices,
-    /// The inputs of queued runs whose attempt was dropped: such a run may start before it is killed.
+    /// The inputs of queued runs whose attempts were dropped. They stay pinned, because such a run
+    /// may still start before it is killed.
     abandoned_inputs: BTreeMap<RunId, Vec<FileRef>>,
-    /// The in-place attempts that are being killed. Each may still report an overlap.
+    /// Dropped attempts that run in the user's directory and are being killed. Each may still
+    /// report that it overlapped with another attempt there.
     abandoned_in_place: BTreeMap<RunId, AttemptId>,
     /// Results that the parent has not acknowledged.
     results: BTreeMap<AttemptId, Arc<RunResult>>,
     cache: Cache,
     admission: Admission<StartPosition>,
-    /// The first parked attempt, and the time until which it waits for the space of running ones.
+    /// The first attempt that waits for disk space, and when to give it back to the parent.
     parked_until: Option<(TaskKey, Time)>,
-    /// The number of runs in a row that found the disk full although no other was running.
+    /// The number of consecutive runs that found the disk full while running alone.
     full_disk_retries: u32,
-    /// The task whose run has last found the disk full. No run is queued while it is here.
+    /// The task whose run last found the disk full. While this is set, no runs are queued in slots.
     short_of_space: Option<TaskKey>,
-    /// The bytes of the copies of inputs that each slot keeps.
+    /// The total size of the input copies that each slot keeps.
     copies: BTreeMap<u32, u64>,
     /// The limit on concurrent runs. It is `usize::MAX` unless the disk was full.
     concurrent_max: usize,
     /// Completed runs since `concurrent_max` last changed.
     successes: usize,
-    /// No run starts before this time: the disk was full although no other run was running.
+    /// No run starts before this time. Set when a run finds the disk full while running alone.
     paused_until: Time,
-    /// Attempts accepted since the start; orders them by arrival.
+    /// The number of attempts accepted so far, used to order them by arrival.
     accepted_count: u64,
     outbox: Outbox,
     is_draining: bool,
     is_stalled: bool,
     returned_in_stall: BTreeSet<TaskKey>,
     direct: replaced_project::DirectMasters,
-    /// The key protection that the worker reports, if it serves a site.
+    /// How well this worker shields private keys from tasks, as reported to its parent.
     protection: ProtectionCounts,
     search_paths: u64,
-    /// `None` where no view reads it, as in simulations.
+    /// Activity reports. `None` if nothing displays them, as in simulations.
     activity: Option<Box<activity::ActivityReports>>,
-    /// Delays messages to the parent while there is other work, so that they leave together.
+    /// Delays messages to the parent while the worker is busy, so that they are sent in batches.
     linger: Linger,
-    /// Whether a report of this turn must not be delayed, because tasks wait for it.
+    /// Whether a queued report must be sent without delay, because other tasks depend on its
+    /// result.
     has_urgent_report: bool,
-    /// Whether the next tick has effects to hand out.
+    /// Whether there is pending work for the next tick.
     needs_tick: bool,
 }
 
@@ -194,7 +198,7 @@ impl Worker {
         }
     }
 
-    /// Whether there is no attempt, no run, no result, and no needed file.
+    /// Returns whether the worker has no attempts, runs, results or pinned files.
     pub fn is_idle(&self) -> bool {
         self.attempts.is_empty()
             && self.slots.is_empty()
@@ -202,7 +206,7 @@ impl Worker {
             && self.cache.pinned_count() == 0
     }
 
-    /// Whether the worker holds results that its parent has not acknowledged.
+    /// Returns whether the worker holds results that its parent has not acknowledged.
     pub fn has_results(&self) -> bool {
         !self.results.is_empty()
     }
@@ -221,7 +225,7 @@ impl Worker {
         self
     }
 
-    /// Sets the worker's counted resources.
+    /// Sets the worker's counted resources, which are named quantities such as licences.
     #[must_use]
     pub fn with_resources(mut self, counted: Counted) -> Self {
         self.devices.counted = counted;
@@ -235,7 +239,7 @@ impl Worker {
         self
     }
 
-    /// Whether the worker's parent is connected.
+    /// Returns whether the worker is connected to a parent.
     pub fn has_parent(&self) -> bool {
         self.parent.is_some()
     }
@@ -250,12 +254,13 @@ impl Worker {
         processor_level(&self.config.features)
     }
 
-    /// Whether a draining worker has handed back everything.
+    /// Returns whether the worker is draining and has no runs or unacknowledged results left.
     pub fn is_drained(&self) -> bool {
         self.is_draining && self.slots.is_empty() && self.results.is_empty() && !self.needs_tick
     }
 
-    /// Ends a turn: hands out the effects that its inputs called for.
+    /// Handles the tick that follows a batch of inputs: starts runs, sends reports and evicts
+    /// files.
     fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.needs_tick = false;
         self.admit_parked(out);
@@ -267,7 +272,7 @@ impl Worker {
             self.linger.end();
         } else if self.linger.is_over(now, self.outbox.report_count()) || !may_wait {
             self.linger.end();
-            // Without a journal there is nothing to wait for.
+            // The worker has no journal, so messages need not wait for any record.
             let gates = Gates {
                 recorded: Lsn(0),
                 assigned: Lsn(0),
@@ -310,7 +315,7 @@ impl Worker {
             Frame::Recall(recall) => self.return_waiting(&recall, out),
             Frame::RetireTemplates(retire) => self.retire_templates(&retire),
             Frame::ReadOutput(read) => self.read_output(now, link, read, out),
-            // Workers retain nothing: the parent has fetched all files of a result.
+            // Ignore this, because the parent fetches all result files from a worker.
             Frame::RetainFiles(_) => {}
             Frame::Hello(_)
             | Frame::CatalogRequest(_)
@@ -383,21 +388,21 @@ impl Worker {
         }
     }
 
-    /// The parent's link, while it is connected.
+    /// Returns the link to the parent, if it is connected.
     fn link(&self) -> Option<LinkId> {
         self.parent.as_ref().map(|parent| parent.link)
     }
 
     fn status(&self) -> StatusReply {
-        let (open, held) = (self.attempts.len() as u64, self.results.len() as u64);
+        let (attempt_count, result_count) = (self.attempts.len() as u64, self.results.len() as u64);
         let leased = self.slots.running_count() as u64;
         let tasks = TaskCounts {
-            submitted: open + held,
-            waiting: open - leased,
+            submitted: attempt_count + result_count,
+            waiting: attempt_count - leased,
             leased,
-            accounted: held,
+            accounted: result_count,
             delivered: 0,
-            undelivered: held,
+            undelivered: result_count,
             attempts: self.accepted_count,
         };
         let parent = self.parent.iter();
@@ -412,7 +417,7 @@ impl Worker {
         }
     }
 
-    /// Offers the worker's shape to the parent; nothing while draining.
+    /// Sends the worker's resources to the parent. A draining worker offers none.
     fn send_offer(&self, link: LinkId, out: &mut Vec<Effect>) {
         let shapes = if self.is_draining {
             Vec::new()
@@ -421,12 +426,12 @@ impl Worker {
         };
         let host = self.config.host.clone();
         let processor_level = processor_level(&self.config.features);
-        let own = FeaturedWorker {
+        let featured = FeaturedWorker {
             features: self.config.features.clone(),
             shape: self.config.shape,
             counted: self.devices.counted.clone(),
         };
-        let has_features = !self.is_draining && !own.features.is_empty();
+        let has_features = !self.is_draining && !featured.features.is_empty();
         let counted = CountedWorker {
             shape: self.config.shape,
             counted: self.devices.counted.clone(),
@@ -434,7 +439,7 @@ impl Worker {
         let has_counted = !self.is_draining && !counted.counted.is_empty();
         let offer = Offer {
             counted: Vec::from_iter(has_counted.then_some((counted, 1))),
-            featured: within_offer(has_features.then_some(&own))
+            featured: within_offer(has_features.then_some(&featured))
                 .cloned()
                 .collect(),
             host,
@@ -460,7 +465,7 @@ impl Worker {
         }
     }
 
-    /// Handles the end of a fetch.
+    /// Handles a completed or failed fetch.
     fn finish_fetch(
         &mut self,
         link: LinkId,
@@ -468,14 +473,15 @@ impl Worker {
         result: FetchResult,
         out: &mut Vec<Effect>,
     ) {
-        // If no space can be freed, the attempt should move to another worker.
-        let is_hopeless = result == FetchResult::DiskFull && !self.park_all_but_first(out);
-        let counted = if is_hopeless {
+        // If no space can be freed, count the fetch as failed, so that the attempt moves to another
+        // worker.
+        let cannot_free_space = result == FetchResult::DiskFull && !self.park_all_but_first(out);
+        let effective_result = if cannot_free_space {
             FetchResult::Failed
         } else {
             result
         };
-        match self.cache.finish_fetch(link, digest, counted) {
+        match self.cache.finish_fetch(link, digest, effective_result) {
             FetchCompletion::Stored(tasks) => {
                 let bytes = self.cache.bytes_of(digest).unwrap_or_default();
                 self.admission.raise_limit(self.cache.bytes_needed(), bytes);
@@ -488,12 +494,12 @@ impl Worker {
             FetchCompletion::Ignored => {}
         }
         if result == FetchResult::DiskFull && self.cache.bytes_of(digest).is_none() {
-            // Nothing needs the file any more: the part that has arrived is deleted.
+            // Nothing needs the file any more, so delete the partial download.
             out.push(forget(digest));
         }
     }
 
-    /// Fetches files again that are missing or damaged in the store, if they are needed.
+    /// Refetches the needed files that are missing or damaged in the store.
     fn replace_missing_inputs(&mut self, digests: &[Digest], out: &mut Vec<Effect>) {
         for digest in digests {
             self.cache.replace_missing(*digest, self.link(), out);
@@ -502,11 +508,11 @@ impl Worker {
 
     /// Reports the end of an attempt to the parent. A result is kept until it is acknowledged.
     fn report(&mut self, attempt: AttemptId, end: AttemptEnd) {
-        if let AttemptEnd::Ran(ran) = &end {
-            ran.files().for_each(|file| self.cache.insert_pinned(file));
-            // A foreman may lease an attempt again whose first result is still here.
+        if let AttemptEnd::Ran(run_result) = &end {
+            run_result.files().for_each(|file| self.cache.insert_pinned(file));
+            // Drop any earlier result first, because a foreman may assign the same attempt twice.
             self.drop_result(attempt);
-            self.results.insert(attempt, ran.clone());
+            self.results.insert(attempt, run_result.clone());
         }
         if let Some(link) = self.link() {
             let AttemptId { key, attempt_no } = attempt;
@@ -520,7 +526,7 @@ impl Worker {
     }
 }
 
-/// The effect that deletes a file.
+/// Returns the effect that deletes a file.
 fn forget(digest: Digest) -> Effect {
     Output::Forget {
         digest,
@@ -550,7 +556,7 @@ impl Machine for Worker {
             Input::LinkDown { link } => self.disconnect(link),
             Input::Frame { link, frame } => self.handle_frame(now, link, frame, out),
             Input::Fetched { link, digest, end } => self.finish_fetch(link, digest, end, out),
-            // A run starts when its inputs are stored as a whole.
+            // Partial downloads are of no use here, because a run needs its inputs complete.
             Input::Arriving { .. } | Input::Announced { .. } => {}
             Input::Missed { digest } => self.replace_missing_inputs(&[digest], out),
             Input::Store(StoreEvent::Measured(space)) => self.set_space(now, space, out),

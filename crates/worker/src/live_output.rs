@@ -1,4 +1,4 @@
-//! Reads what a task writes while it runs, for the parent.
+//! Answers the parent's requests for the output that a running task has written so far.
 
 use muster_proto::machine::Output;
 use muster_proto::wire::{OutputChunk, OutputUnavailable, ReadOutput, ReadOutputReply};
@@ -20,7 +20,8 @@ impl Worker {
         let task = read.task;
         let key = read.master.map(|master| TaskKey { master, task });
         let attempt = key.and_then(|key| Some((key, self.attempts.get(&key)?)));
-        // With other runs queued in the slot, the output may be theirs.
+        // Read only if the run has its slot to itself. Otherwise the output could belong to another
+        // run that was queued in the slot.
         let run = attempt.and_then(|(key, attempt)| match attempt.stage {
             AttemptStage::Running { run } if self.slots.is_exclusive(now, run) => {
                 let attempt_no = attempt.attempt_no;
@@ -46,8 +47,8 @@ impl Worker {
         });
     }
 
-    /// Answers a request of the parent with what the task runner has read. It is the run's output if the run has not ended:
-    /// no other run starts in its slot before the end is reported.
+    /// Replies to the parent with what the task runner has read. The data is discarded if the run
+    /// has ended meanwhile, because it could then come from the next run in the slot.
     pub(crate) fn answer_read(
         &self,
         read: &OutputRead,
@@ -66,6 +67,6 @@ impl Worker {
     }
 }
 
-fn reply(link: LinkId, ask: u64, seen: Result<OutputChunk, OutputUnavailable>) -> Effect {
-    send_now(link, ReadOutputReply { ask, seen })
+fn reply(link: LinkId, request_id: u64, result: Result<OutputChunk, OutputUnavailable>) -> Effect {
+    send_now(link, ReadOutputReply { ask: request_id, seen: result })
 }

@@ -55,7 +55,7 @@ impl Worker {
         self.cache.resume_fetches(link, |_| true, out);
     }
 
-    /// Takes the attempts that the parent assigns.
+    /// Accepts the templates and attempts in an `Assign` frame.
     pub(crate) fn accept_assignment(
         &mut self,
         now: Time,
@@ -94,13 +94,13 @@ impl Worker {
         self.yield_replaced(master, out);
     }
 
-    /// Notes the epoch of a master. Returns `false` if a greater one is known.
+    /// Records a master's epoch. Returns `false` if a higher epoch is already known.
     fn note_epoch(&mut self, now: Time, master: MasterId, epoch: Epoch) -> bool {
-        let known = self.epochs.or_insert_with(master, || (epoch, now));
-        if known.0 < epoch {
-            *known = (epoch, now);
+        let latest = self.epochs.or_insert_with(master, || (epoch, now));
+        if latest.0 < epoch {
+            *latest = (epoch, now);
         }
-        known.0 == epoch
+        latest.0 == epoch
     }
 
     /// Handles a master that started from a copy of its state. If its epoch is too low, asks it to
@@ -112,8 +112,8 @@ impl Worker {
         copy: CopyStarted,
         out: &mut Vec<Effect>,
     ) {
-        let known = self.epochs.get(copy.master);
-        if let Some(raise) = known.and_then(|(epoch, since)| copy.reply(*epoch, now.since(*since)))
+        let latest = self.epochs.get(copy.master);
+        if let Some(raise) = latest.and_then(|(epoch, since)| copy.reply(*epoch, now.since(*since)))
         {
             out.push(send_now(link, raise));
         } else if !self.note_epoch(now, copy.master, copy.epoch) {
@@ -122,7 +122,7 @@ impl Worker {
         }
     }
 
-    /// Forgets templates that no more tasks refer to.
+    /// Drops the templates that the parent no longer uses.
     pub(crate) fn retire_templates(&mut self, retire: &RetireTemplates) {
         for template in &retire.templates {
             self.templates.remove(&(retire.master, *template));
@@ -136,14 +136,14 @@ impl Worker {
         }
     }
 
-    /// Cancels attempts: does not start them, kills them, or drops their results.
+    /// Cancels attempts, whether they are waiting, running or already finished.
     pub(crate) fn cancel_attempts(&mut self, cancel: &Cancel, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &cancel.attempts {
             let id = AttemptId::new(cancel.master, *task, *attempt_no);
             if self
                 .results
                 .get(&id)
-                .is_some_and(|ran| !ran.has_overlapped())
+                .is_some_and(|run_result| !run_result.has_overlapped())
             {
                 self.drop_result(id);
             }
@@ -158,7 +158,7 @@ impl Worker {
     pub(crate) fn stop_attempts(&mut self, stop: &Stop, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &stop.attempts {
             let id = AttemptId::new(stop.master, *task, *attempt_no);
-            // If the attempt is gone, its result is already on the way.
+            // Skip an attempt that is gone, because its end has already been reported.
             let attempt = self.attempts.get_mut(&id.key);
             let Some(attempt) = attempt.filter(|attempt| attempt.attempt_no == id.attempt_no)
             else {
@@ -221,7 +221,7 @@ impl Worker {
         }
     }
 
-    /// Hands back every attempt that has not ended, and offers nothing any more.
+    /// Starts shutting down: withdraws the worker's offer and gives back every unfinished attempt.
     pub(crate) fn drain(&mut self, out: &mut Vec<Effect>) {
         self.is_draining = true;
         if let Some(link) = self.link() {
@@ -240,8 +240,8 @@ impl Worker {
     }
 
     pub(crate) fn drop_result(&mut self, attempt: AttemptId) {
-        if let Some(ran) = self.results.remove(&attempt) {
-            ran.files().for_each(|file| self.cache.unpin(file.digest));
+        if let Some(run_result) = self.results.remove(&attempt) {
+            run_result.files().for_each(|file| self.cache.unpin(file.digest));
         }
     }
 }

@@ -1,11 +1,12 @@
-//! Drops an old project's tasks when the project was recreated and needs their resources. If the
-//! worker's parent is a foreman, the foreman does this instead.
+//! Handles a project that was recreated under the same name: drops the old project's attempts when
+//! the new one needs their resources. This only applies to a worker that is connected directly to a
+//! master; otherwise the foreman does it.
 
 use muster_proto::{MasterId, Peer, Role, TaskKey};
 
 use crate::{Effect, Worker};
 
-/// The masters that were the worker's parents.
+/// The masters to which this worker has been connected directly.
 #[derive(Debug, Default)]
 pub(crate) struct DirectMasters {
     /// The master that last assigned tasks.
@@ -16,7 +17,7 @@ pub(crate) struct DirectMasters {
 }
 
 impl Worker {
-    /// Frees resources for the tasks that `master` has just assigned.
+    /// Drops attempts of replaced masters until the tasks that `master` has just assigned fit.
     pub(crate) fn yield_replaced(&mut self, master: MasterId, out: &mut Vec<Effect>) {
         let Some(parent) = self
             .parent
@@ -32,7 +33,7 @@ impl Worker {
             .is_none_or(|(_, last)| *last != master)
         {
             let last = self.direct.last.replace((parent.peer.clone(), master));
-            self.direct.replaced.retain(|known| *known != master);
+            self.direct.replaced.retain(|other| *other != master);
             self.direct.replaced.extend(
                 last.filter(|(peer, _)| *peer == parent.peer)
                     .map(|(_, last)| last),
@@ -56,7 +57,7 @@ impl Worker {
         }
     }
 
-    /// Whether the attempts together need more resources than the worker has.
+    /// Returns whether the attempts together need more resources than the worker has.
     fn is_overcommitted(&self) -> bool {
         let amounts = |resources: muster_proto::Resources| {
             [
@@ -66,12 +67,12 @@ impl Worker {
                 resources.disk_bytes,
             ]
         };
-        let mut left = amounts(self.config.shape).map(Some);
+        let mut remaining = amounts(self.config.shape).map(Some);
         for (_, attempt) in self.attempts.iter() {
-            for (left, needed) in left.iter_mut().zip(amounts(attempt.template.resources)) {
-                *left = left.and_then(|left| left.checked_sub(needed));
+            for (remaining, needed) in remaining.iter_mut().zip(amounts(attempt.template.resources)) {
+                *remaining = remaining.and_then(|remaining| remaining.checked_sub(needed));
             }
         }
-        left.contains(&None)
+        remaining.contains(&None)
     }
 }

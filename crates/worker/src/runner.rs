@@ -8,7 +8,7 @@ use muster_proto::task::{Argv, Checkpoint, InPlace, InputFile, MadeInput, Output
 use muster_proto::wire::{OutputChunk, OutputSource, OutputUnavailable};
 use muster_proto::{AttemptId, Digest, LinkId, Resources, Span};
 
-/// Identifies one hand-over of an attempt to the task runner. Unique within the process.
+/// Identifies a run. Unique within the process.
 ///
 /// In this crate, "run" means an attempt that the task runner holds, not an invocation of
 /// `muster run`.
@@ -18,12 +18,12 @@ pub struct RunId(pub u64);
 /// A command to the task runner.
 #[derive(Debug)]
 pub enum RunnerCommand {
-    /// Start a run, or queue it behind another. It ends in [`RunnerEvent::Ended`].
+    /// Start a run, or queue it behind another. Answered by [`RunnerEvent::Ended`].
     Start(Box<StartRun>),
     /// Return a queued run unless it has started.
     Recall(RunId),
-    /// End a run: it is told to exit, and killed after its own grace time or this one, whichever is shorter. It still ends
-    /// in [`RunnerEvent::Ended`].
+    /// Tell a run to exit, and kill it after its own grace time or the given time, whichever is
+    /// shorter. [`RunnerEvent::Ended`] still follows.
     Kill(RunId, Span),
     /// Tell a run to exit, and return what it has saved. It is killed after its grace time. A run
     /// that has not started is reported as lost.
@@ -32,18 +32,18 @@ pub enum RunnerCommand {
     Extend(RunId, Option<Span>),
     /// Delete everything that is kept for later runs, because the disk is full.
     FreeSpace,
-    /// Read what a run has written so far. Ends in [`RunnerEvent::OutputRead`].
+    /// Read what a run has written so far. Answered by [`RunnerEvent::OutputRead`].
     ReadOutput(Box<OutputRead>),
 }
 
 /// An event from the task runner.
 #[derive(Debug)]
 pub enum RunnerEvent {
-    /// A run has ended; none of its processes is left.
+    /// A run has ended, and all its processes are gone.
     Ended {
         run: RunId,
-        /// The end of the run; none if it was recalled before it started. The state machine sets the worker's name in a result. A
-        /// killed run is lost.
+        /// How the run ended, or `None` if it was recalled before it started. A killed run is
+        /// reported as lost. The state machine fills in the worker's name.
         end: Option<AttemptEnd>,
         /// Inputs that were missing or damaged, and are not in the store any more.
         missing_inputs: Vec<Digest>,
@@ -51,10 +51,10 @@ pub enum RunnerEvent {
     /// A slot keeps copies of inputs for later runs.
     CopiesKept {
         slot: u32,
-        /// The size of all its copies.
+        /// The total size of the slot's copies.
         bytes: u64,
     },
-    /// The output of the run in a slot. Another run may have the slot by now.
+    /// The data that was read from a run's slot. Another run may have taken the slot by now.
     OutputRead(Box<OutputRead>, Result<OutputChunk, OutputUnavailable>),
 }
 
@@ -73,11 +73,11 @@ pub struct StartRun {
     pub call: Option<Argv>,
     /// The task's template, which adds to the environment variables that every task gets.
     pub template: Arc<Template>,
-    /// Files in the sandbox, all in the store.
+    /// The files to place in the sandbox. All are in the store.
     pub inputs: Vec<InputFile>,
-    /// Files in the sandbox that come from the template's `direct_dir`.
+    /// The files to place in the sandbox from the template's `direct_dir` instead of the store.
     pub direct_inputs: Vec<muster_proto::task::DirectInput>,
-    /// Outputs of other tasks. Their separate files are among `inputs`.
+    /// The inputs that other tasks produced. Their unpacked files are also listed in `inputs`.
     pub made_inputs: Vec<MadeInput>,
     /// Set if the task has checkpoints.
     pub checkpoint: Option<Box<CheckpointRun>>,
@@ -85,7 +85,7 @@ pub struct StartRun {
     pub software: Option<InputFile>,
     /// Files to collect.
     pub outputs: Vec<OutputFile>,
-    /// The resources that it occupies.
+    /// The resources reserved for the run.
     pub resources: Resources,
     /// The task's GPUs, as indices into the worker's list of GPUs.
     pub gpus: Vec<u32>,
@@ -95,9 +95,9 @@ pub struct StartRun {
     pub wall_max: Option<Span>,
     /// How long the run may take to exit after it is signalled.
     pub grace: Span,
-    /// Paths that are opened as its standard streams.
+    /// The paths to open as the task's standard streams.
     pub streams: Vec<String>,
-    /// The user's directory in which it runs; none for a sandbox.
+    /// The user's directory to run in, or `None` to run in a sandbox.
     pub in_place: Option<InPlace>,
     /// The patterns of paths that `--output .` leaves out.
     pub excluded_paths: Vec<String>,
@@ -106,16 +106,16 @@ pub struct StartRun {
 /// The checkpoint settings of an attempt.
 #[derive(Debug)]
 pub struct CheckpointRun {
-    /// The snapshot from which it continues; empty for the first attempt.
+    /// The checkpoint to resume from. Empty for the first attempt.
     pub previous: Checkpoint,
-    /// The run time after which it is stopped as by [`RunnerCommand::Stop`].
+    /// The run time after which the run is stopped, as if by [`RunnerCommand::Stop`].
     pub stop_after: Option<Span>,
 }
 
 /// A parent's request for the live output of an attempt.
 #[derive(Clone, Debug)]
 pub struct OutputRead {
-    /// The run, which has its slot to itself.
+    /// The run to read from. No other run is queued in its slot.
     pub run: RunId,
     pub attempt: AttemptId,
     /// The stream or file to read.
@@ -124,6 +124,6 @@ pub struct OutputRead {
     pub from: u64,
     /// The parent's link.
     pub(crate) link: LinkId,
-    /// The parent's number of the request.
+    /// The parent's request number.
     pub(crate) request: u64,
 }

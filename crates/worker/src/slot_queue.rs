@@ -1,5 +1,5 @@
-//! The attempts that were handed to the task runner. Each is running in a slot or queued behind a
-//! running attempt.
+//! Tracks runs: the attempts that were handed to the task runner. Each run either occupies a slot
+//! or is queued behind another run.
 //!
 //! A slot is the share of the worker's resources that an attempt occupies. Starting the next
 //! attempt in a slot takes a round trip to the task runner, so very short attempts would leave the
@@ -19,25 +19,27 @@ use crate::RunId;
 /// The target run time of a slot's whole queue, including the current run. A round trip to the task
 /// runner takes about 0.3 ms, or 3% of this, so longer runs are not worth queueing.
 const QUEUE_SPAN_MAX: Span = Span::millis(10);
-/// Runs queued in one slot: enough for one wake-up of the task runner to serve several runs, few enough to recall soon.
+/// The maximum number of runs queued in one slot. Large enough for one wake-up of the task runner
+/// to serve several runs, and small enough to recall them quickly.
 const QUEUED_MAX: usize = 8;
-/// The time that a run may be queued before it is recalled, and how long a run may have been running when another is queued.
+/// How long a run may stay queued before it is recalled. Also, nothing is queued behind a run that
+/// has been running for longer than this.
 const QUEUE_WAIT_MAX: Span = Span::millis(20);
 
-/// The runs of a worker, and the resources that they leave free.
+/// A worker's runs and its free resources.
 #[derive(Debug)]
 pub(crate) struct SlotQueues {
     shape: Resources,
     free: Resources,
     runs: SmallMap<RunId, Box<Run>>,
     last_id: u64,
-    /// The exponentially weighted mean of run times; each new one has a weight of 1/8.
+    /// The exponentially weighted mean of run times, in which each new sample has a weight of 1/8.
     mean_wall: Option<Span>,
 }
 
 #[derive(Debug)]
 struct Run {
-    /// The task that waits for the run; none if its attempt was dropped.
+    /// The run's task, or `None` if its attempt was dropped.
     task: Option<TaskKey>,
     resources: Resources,
     state: RunState,
@@ -54,15 +56,14 @@ enum RunState {
     Recalled { behind: RunId },
 }
 
-/// A slot whose queue is not full. The shortest queue comes first.
+/// A slot whose queue is not full. Ordered by queue length, shortest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OpenSlot {
     pub queued: usize,
     /// The run that occupies the slot.
     pub running: RunId,
-    /// The last run of the queue; the running one if it is empty.
+    /// The last run in the queue, or `running` if the queue is empty.
     pub last: RunId,
-    /// The resources of the slot.
     pub resources: Resources,
 }
 
@@ -81,14 +82,14 @@ impl SlotQueues {
         self.runs.is_empty()
     }
 
-    /// The number of runs that occupy a slot.
+    /// Returns the number of runs that occupy a slot.
     pub fn running_count(&self) -> usize {
         let runs = self.runs.values();
         runs.filter(|run| matches!(run.state, RunState::Running { .. }))
             .count()
     }
 
-    /// Returns the tasks that occupy a slot, with the beginnings and the resources of their runs.
+    /// Returns the task, start time and resources of each run that occupies a slot.
     pub fn running(&self) -> impl Iterator<Item = (TaskKey, Time, Resources)> {
         self.runs.values().filter_map(|run| match run.state {
             RunState::Running { since, .. } => Some((run.task?, since, run.resources)),
@@ -96,7 +97,8 @@ impl SlotQueues {
         })
     }
 
-    /// Whether a run has its slot to itself until it ends: no run is queued behind it, and none will be.
+    /// Returns whether a run has its slot to itself until it ends, because nothing is queued behind
+    /// it and it is too old for that to change.
     pub fn is_exclusive(&self, now: Time, run: RunId) -> bool {
         match self.runs.get(run).map(|run| &run.state) {
             Some(RunState::Running { since, queue }) => {
@@ -106,17 +108,17 @@ impl SlotQueues {
         }
     }
 
-    /// Whether a run has not ended.
+    /// Returns whether `run` is still running or queued.
     pub fn contains(&self, run: RunId) -> bool {
         self.runs.contains_key(run)
     }
 
-    /// The resources that no run occupies.
+    /// Returns the resources that no run occupies.
     pub fn free(&self) -> Resources {
         self.free
     }
 
-    /// Returns the number of further runs that the task runner takes.
+    /// Returns how many more runs the task runner can accept.
     pub fn room(&self) -> usize {
         RUNS_MAX.saturating_sub(self.runs.len())
     }
@@ -167,8 +169,8 @@ impl SlotQueues {
         }
     }
 
-    /// The number of runs that may be queued in one slot: as many as will have started within [`QUEUE_SPAN_MAX`] at the mean run time;
-    /// none before the first run has ended.
+    /// Returns how many runs may be queued in one slot: as many as would start within
+    /// [`QUEUE_SPAN_MAX`] at the mean run time. Returns 0 until a run time has been measured.
     fn queued_max(&self) -> usize {
         let mean = self.mean_wall.map_or(u64::MAX, |wall| wall.0.max(1));
         usize::try_from(QUEUE_SPAN_MAX.0 / mean).map_or(QUEUED_MAX, |max| max.min(QUEUED_MAX))
@@ -189,11 +191,11 @@ impl SlotQueues {
         };
         let slots = self.runs.iter().filter_map(|(id, run)| match &run.state {
             RunState::Running { since, queue } => {
-                let has_room = queue.len() < queued_max
+                let is_open = queue.len() < queued_max
                     && run.task.is_some()
                     && !queue.iter().any(is_recalled)
                     && now.since(*since) <= QUEUE_WAIT_MAX;
-                has_room.then(|| OpenSlot {
+                is_open.then(|| OpenSlot {
                     queued: queue.len(),
                     running: id,
                     last: queue.back().copied().unwrap_or(id),
@@ -211,12 +213,12 @@ impl SlotQueues {
     /// other attempt is waiting for. The attempts behind an overdue attempt are recalled with it,
     /// because they would otherwise start before it.
     pub fn recall(&mut self, now: Time, backlog: ResourceWait) -> Vec<RunId> {
-        // Recalled runs that are not back yet take their share of the free resources.
-        let coming = self.runs.values().filter_map(|run| match run.state {
+        // Set resources aside for the runs that are already being recalled.
+        let being_recalled = self.runs.values().filter_map(|run| match run.state {
             RunState::Recalled { .. } => Some(run.resources),
             RunState::Running { .. } | RunState::Queued { .. } => None,
         });
-        let mut free = coming.fold(self.free, |free, resources| free.minus(&resources));
+        let mut free = being_recalled.fold(self.free, |free, resources| free.minus(&resources));
         let overdue_slots =
             BTreeSet::from_iter(self.runs.values().filter_map(|run| match run.state {
                 RunState::Queued { behind, since } => {
@@ -251,8 +253,8 @@ impl SlotQueues {
         !matches!(run.state, RunState::Running { .. })
     }
 
-    /// Removes a run that has ended or was recalled. The first run of its queue has its slot then. Returns the task that
-    /// waited for the run.
+    /// Removes a run that has ended or was recalled, and passes its slot, if it had one, to the
+    /// next queued run. Returns the run's task, unless its attempt was dropped.
     pub fn remove(&mut self, now: Time, run: RunId) -> Option<TaskKey> {
         let removed = self.runs.remove(run)?;
         match removed.state {
@@ -294,7 +296,8 @@ impl SlotQueues {
     }
 
     /// # Panics
-    /// If the occupied and free resources are not the worker's shape, or a queue has a gap.
+    /// Panics if the occupied and free resources do not add up to the worker's total, or if a run
+    /// is neither running nor in a queue.
     pub fn check(&self) {
         let mut sum = self.free;
         let mut queued = 0;

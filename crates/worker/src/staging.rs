@@ -1,9 +1,10 @@
-//! Staging: requests the inputs of attempts, or parks attempts while the disk is full.
+//! Staging: fetching an attempt's inputs. While the disk is full, an attempt is *parked* instead,
+//! which means that it waits without holding any inputs.
 //!
-//! Usually a new attempt requests its inputs at once, so that they arrive while other attempts run.
-//! When the disk is full, attempts that each hold a part of their inputs would wait for each other
-//! for ever. Then `park_all_but_first` releases the inputs of all but one, and `admit_parked` lets
-//! the others in again as [`muster_sched::Admission`] finds space.
+//! Usually a new attempt requests its inputs immediately, so that they arrive while other attempts
+//! run. On a full disk, attempts that each hold part of their inputs would deadlock.
+//! `park_all_but_first` therefore releases the inputs of all but one, and `admit_parked` resumes
+//! the others as [`muster_sched::Admission`] finds space.
 
 use muster_proto::TaskKey;
 
@@ -16,28 +17,29 @@ impl Worker {
         if !self.admission.is_limited() {
             return self.stage(key, out);
         }
-        // Even if it fits, it must not overtake parked attempts that start before it.
+        // Park it even if it would fit, so that it cannot overtake parked attempts that come before
+        // it.
         self.park(key);
         self.admit_parked(out);
     }
 
-    /// Requests the inputs of parked attempts, in the order in which they start, as far as there is space.
+    /// Stages parked attempts in start order, for as long as their inputs fit.
     pub(crate) fn admit_parked(&mut self, out: &mut Vec<Effect>) {
         loop {
             let (cache, attempts) = (&self.cache, &self.attempts);
-            let missing_of = |position: StartPosition| {
+            let missing_bytes = |position: StartPosition| {
                 let attempt = attempts.get(&position.key);
                 attempt.map_or(0, |attempt| {
                     cache.unpinned_bytes(&attempt.template, &attempt.body)
                 })
             };
-            let admitted = self.admission.admit_next(cache.bytes_needed(), missing_of);
+            let admitted = self.admission.admit_next(cache.bytes_needed(), missing_bytes);
             let Some(position) = admitted else { return };
             self.stage(position.key, out);
         }
     }
 
-    /// Requests the inputs of an attempt. It is staged if all are here.
+    /// Requests an attempt's inputs. Staging finishes immediately if they are all cached.
     fn stage(&mut self, key: TaskKey, out: &mut Vec<Effect>) {
         let link = self.link();
         let Some(attempt) = self.attempts.get_mut(&key) else {
@@ -51,12 +53,12 @@ impl Worker {
         }
     }
 
-    /// Parks all attempts that wait for inputs but the first, because the disk is full. Returns whether there may be space
-    /// now or later.
+    /// Parks every staging attempt except the first, to free disk space. Returns whether space was
+    /// freed or may become free later.
     pub(crate) fn park_all_but_first(&mut self, out: &mut Vec<Effect>) -> bool {
         let mut staging = self.positions(|stage| matches!(stage, AttemptStage::Staging { .. }));
         staging.sort();
-        // The attempt that starts first keeps what it has, so that one can complete.
+        // The first attempt keeps its inputs, so that at least one attempt can make progress.
         let others = staging.split_off(staging.len().min(1));
         let has_freed = self.free_space(&others, out);
         // Runs free space when they end, and results when they are acknowledged.
@@ -65,8 +67,8 @@ impl Worker {
         has_freed || may_free
     }
 
-    /// Parks every attempt that does not run, for a run that found the disk full although no other was running. Returns
-    /// whether the run is worth another try.
+    /// Parks all other unstarted attempts after the run of `key` found the disk full while running
+    /// alone. Returns whether the run should be tried again.
     pub(crate) fn park_all_but(&mut self, key: TaskKey, out: &mut Vec<Effect>) -> bool {
         let mut others = self.positions(|stage| {
             matches!(stage, AttemptStage::Staging { .. } | AttemptStage::Waiting)
@@ -77,7 +79,8 @@ impl Worker {
         self.full_disk_retries > 0
     }
 
-    /// Parks attempts, and deletes all files that are not needed then. Returns whether that freed anything.
+    /// Parks the given attempts, and deletes all files that are then unused. Returns whether that
+    /// freed anything.
     fn free_space(&mut self, parked: &[StartPosition], out: &mut Vec<Effect>) -> bool {
         for position in parked {
             let key = position.key;
@@ -85,13 +88,15 @@ impl Worker {
             if let Some(attempt) = self.attempts.get(&key) {
                 let (template, body) = (&attempt.template, &attempt.body);
                 let mut unneeded = self.cache.release_inputs(key, template, body);
-                // Parts of files that were arriving are deleted. The files are requested again when the attempt is admitted.
+                // Delete partial downloads. The files are requested again when the attempt is
+                // resumed.
                 unneeded.retain(|digest| !self.cache.is_stored(*digest));
                 out.extend(unneeded.into_iter().map(forget));
             }
             self.park(key);
         }
-        // After the release: what is still needed now is all that is known to fit.
+        // Limit admission to the bytes that are still needed, because no more than that is known to
+        // fit.
         self.admission.limit(self.cache.bytes_needed());
         self.delete_idle_files(out) || !parked.is_empty()
     }
@@ -103,14 +108,15 @@ impl Worker {
         }
     }
 
-    fn positions(&self, is_wanted: impl Fn(&AttemptStage) -> bool) -> Vec<StartPosition> {
+    fn positions(&self, predicate: impl Fn(&AttemptStage) -> bool) -> Vec<StartPosition> {
         let attempts = self.attempts.iter();
         attempts
-            .filter(|(_, attempt)| is_wanted(&attempt.stage))
+            .filter(|(_, attempt)| predicate(&attempt.stage))
             .map(|(key, attempt)| attempt.position(*key))
             .collect()
     }
 }
 
-/// The number of times that a run is tried on a full disk while no other is running: deleted files do not free their space at once.
+/// How many times a run is tried alone on a full disk. Several tries are needed because deleting
+/// files does not free their space immediately.
 const FULL_DISK_RETRIES_MAX: u32 = 3;

@@ -1,4 +1,5 @@
-//! Keeps new work away from a worker whose disk has stalled. Running tasks keep their leases.
+//! Keeps new work away from a worker whose disk has stalled (stopped responding). Running tasks
+//! keep their leases.
 
 use muster_proto::Time;
 use muster_proto::limits::STALLED_DISKS_MAX;
@@ -9,7 +10,7 @@ use crate::attempts::AttemptStage;
 use crate::{Effect, Worker};
 
 impl Worker {
-    /// Tells the parent that a stall has begun or ended.
+    /// Updates the stall state, and tells the parent if a stall has begun or ended.
     pub(crate) fn set_stalls(&mut self, now: Time, mut stalls: DiskStalls, out: &mut Vec<Effect>) {
         if let Some(activity) = &mut self.activity {
             stalls.disks.truncate(STALLED_DISKS_MAX);
@@ -25,10 +26,11 @@ impl Worker {
         }
     }
 
-    /// Returns the attempts that have not started, so that they need not wait for a stalled disk.
-    /// This includes assignments that were on their way when the stall was reported.
+    /// During a stall, gives unstarted attempts back to the parent. This includes assignments that
+    /// were in flight when the stall was reported.
     ///
-    /// A task is returned once, because a parent of an earlier release would send it again and again.
+    /// Each task is given back only once, because a parent from an older release would keep
+    /// resending it.
     pub(crate) fn return_if_stalled(&mut self, out: &mut Vec<Effect>) {
         if !self.is_stalled {
             return;

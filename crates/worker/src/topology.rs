@@ -1,4 +1,4 @@
-//! Chooses the CPUs of a pinned task from the layout of the host.
+//! Chooses the CPUs for a pinned task, based on the host's cores, NUMA nodes and GPUs.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// The CPUs to which a worker may pin tasks, and where its GPUs are attached.
 #[derive(Clone, Debug, Default)]
 pub struct Topology {
-    /// Empty if the worker has no CPUs of its own.
+    /// The CPUs reserved for this worker. Empty if it has none to itself.
     pub cpus: Vec<Cpu>,
     /// The NUMA node of each of the worker's GPUs, where it is known.
     pub gpu_nodes: Vec<Option<u32>>,
@@ -22,11 +22,11 @@ pub struct Cpu {
     pub node: u32,
     /// Identifies the physical core, which sibling threads share.
     pub core: u32,
-    /// The number by which the kernel knows the thread.
+    /// The kernel's CPU number.
     pub number: u32,
 }
 
-/// Which tasks get CPUs of their own.
+/// Which tasks are pinned to dedicated CPUs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pinning {
     /// Only tasks whose environment asks for OpenMP binding.
@@ -77,16 +77,17 @@ impl Topology {
             let missing = count - chosen.len();
             let best = nodes.iter().min_by_key(|(node, cores)| {
                 let free: usize = cores.iter().map(|core| core.threads.len()).sum();
-                let whole: usize = cores
+                let whole_core_threads: usize = cores
                     .iter()
                     .filter(|core| core.is_whole)
                     .map(|core| core.threads.len())
                     .sum();
-                let is_far = gpus
+                let is_far_from_gpus = gpus
                     .iter()
                     .all(|gpu| self.node_of_gpu(*gpu) != Some(**node));
-                // The emptiest node has the most memory bandwidth left, and keeps CPUs free near each GPU.
-                (free < missing, is_far, whole < missing, Reverse(free))
+                // Break ties towards the emptiest node, which has the most memory bandwidth left.
+                // This also keeps CPUs free near each GPU.
+                (free < missing, is_far_from_gpus, whole_core_threads < missing, Reverse(free))
             });
             let Some(cores) = best
                 .map(|(node, _)| *node)
@@ -101,7 +102,8 @@ impl Topology {
     }
 }
 
-/// Takes up to `count` threads: whole cores first, and the rest from cores that are already split.
+/// Picks up to `count` threads: entirely free cores first, and the remainder preferably from cores
+/// that are already partly used.
 fn choose_in_node(mut cores: Vec<FreeCore>, count: usize) -> Vec<u32> {
     let mut chosen = Vec::new();
     cores.retain(|core| {
@@ -111,8 +113,8 @@ fn choose_in_node(mut cores: Vec<FreeCore>, count: usize) -> Vec<u32> {
         }
         !fits
     });
-    let (whole, split): (Vec<_>, Vec<_>) = cores.into_iter().partition(|core| core.is_whole);
-    chosen.extend(split.into_iter().chain(whole).flat_map(|core| core.threads));
+    let (whole, partly_used): (Vec<_>, Vec<_>) = cores.into_iter().partition(|core| core.is_whole);
+    chosen.extend(partly_used.into_iter().chain(whole).flat_map(|core| core.threads));
     chosen.truncate(count);
     chosen
 }

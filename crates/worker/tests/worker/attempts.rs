@@ -1,4 +1,6 @@
-//! Attempts from assignment to result.
+//! Tests of attempts at a four-core worker, from assignment to result. `first(n)` is the first
+//! attempt at task `n`. `template(cores, files)` requests that many cores and the numbered sample
+//! inputs.
 
 use std::sync::Arc;
 
@@ -315,7 +317,7 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
     let started: Vec<TaskAttempt> = harness
         .take_started()
         .into_iter()
-        .map(|(_, tried)| tried)
+        .map(|(_, attempt)| attempt)
         .collect();
     assert_eq!(started, [first(2), first(3)]);
     assert_eq!(summarize_reports(&harness.take_frames(link)).1, []);
@@ -478,13 +480,13 @@ fn a_report_is_delayed_only_while_there_is_other_work() {
 #[test]
 fn a_task_is_refused_unless_all_its_features_are_here() {
     let (mut harness, link) = Harness::linked();
-    let needing = |features: &str| {
+    let template_with_features = |features: &str| {
         let mut template = template(1, &[]);
         template.features = features.split(' ').map(str::to_owned).collect();
         template
     };
-    harness.assign(link, &needing("matlab"), &[first(1)]);
-    harness.assign(link, &needing("matlab gaussian"), &[first(2)]);
+    harness.assign(link, &template_with_features("matlab"), &[first(1)]);
+    harness.assign(link, &template_with_features("matlab gaussian"), &[first(2)]);
     assert_eq!(harness.take_started(), [(RunId(1), first(1))]);
     harness.tick();
     let (_, lost) = summarize_reports(&harness.take_frames(link));

@@ -1,4 +1,5 @@
-//! Attempts with checkpoints save their state before they leave a worker.
+//! Tests that a checkpointing attempt saves its state when its worker shuts down (guarantee W1), or
+//! when it is vacated to continue on another worker (guarantee M13).
 
 use muster_proto::Span;
 use muster_proto::machine::Input;
@@ -39,17 +40,17 @@ fn m13_a_vacated_run_is_interrupted_if_it_has_saved_and_lost_otherwise() {
             },
         );
         let has_saved = checkpoint.is_some();
-        let mut ran = RunResult::without_run(String::new(), Err(Failure::Exit(EXIT_CODE_RESTART)));
-        ran.interruption = Some(Box::new(Interruption { checkpoint }));
+        let mut run_result = RunResult::without_run(String::new(), Err(Failure::Exit(EXIT_CODE_RESTART)));
+        run_result.interruption = Some(Box::new(Interruption { checkpoint }));
 
-        harness.end_run(run, AttemptEnd::Ran(ran.into()));
+        harness.end_run(run, AttemptEnd::Ran(run_result.into()));
 
-        let wanted = if has_saved {
+        let expected = if has_saved {
             (vec![(first(1), Err(Failure::Cancelled))], vec![])
         } else {
             (vec![], vec![(first(1), Loss::Evicted)])
         };
-        assert_eq!(summarize_reports(&harness.take_frames(link)), wanted);
+        assert_eq!(summarize_reports(&harness.take_frames(link)), expected);
     }
 }
 

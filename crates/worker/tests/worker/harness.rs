@@ -39,7 +39,7 @@ pub struct Harness {
 }
 
 impl Harness {
-    /// A worker of 4 cores and 8 GiB.
+    /// Creates a worker with 4 cores and 8 GiB of memory.
     pub fn new() -> Harness {
         let shape = Resources {
             memory_bytes: 8 << 30,
@@ -71,7 +71,7 @@ impl Harness {
         }
     }
 
-    /// A worker with a parent that has its offer.
+    /// Creates a worker that is connected to a parent, and discards its initial frames.
     pub fn linked() -> (Harness, LinkId) {
         let mut harness = Harness::new();
         let link = harness.connect_parent("f1");
@@ -103,13 +103,13 @@ impl Harness {
                 Output::Local(RunnerCommand::Kill(run, _)) => self.killed.push(run),
                 Output::Local(RunnerCommand::Stop(run)) => self.stopped.push(run),
                 Output::Local(RunnerCommand::FreeSpace) => self.frees += 1,
-                Output::Local(RunnerCommand::ReadOutput(look)) => self.reads.push(*look),
+                Output::Local(RunnerCommand::ReadOutput(read)) => self.reads.push(*read),
             }
         }
         self.worker.check();
     }
 
-    /// Ends the turn, and any turns that follow immediately or when delayed reports are due.
+    /// Ticks, advancing the clock to each deadline, until none is due within ten seconds.
     pub fn tick(&mut self) {
         for _ in 0..1_000 {
             self.input(Input::Tick);
@@ -155,23 +155,23 @@ impl Harness {
     }
 
     pub fn take_frames(&mut self, link: LinkId) -> Vec<Frame> {
-        let (here, rest) = std::mem::take(&mut self.sent)
+        let (on_link, rest) = std::mem::take(&mut self.sent)
             .into_iter()
             .partition(|(to, _)| *to == link);
         self.sent = rest;
-        let here: Vec<(LinkId, Frame)> = here;
-        here.into_iter().map(|(_, frame)| frame).collect()
+        let on_link: Vec<(LinkId, Frame)> = on_link;
+        on_link.into_iter().map(|(_, frame)| frame).collect()
     }
 
-    /// Assigns tasks with the template that they share.
-    pub fn assign(&mut self, link: LinkId, template: &Template, tried: &[TaskAttempt]) {
+    /// Assigns attempts that all use `template`.
+    pub fn assign(&mut self, link: LinkId, template: &Template, attempts: &[TaskAttempt]) {
         let task = |(task, attempt_no): &TaskAttempt| Assigned {
             task: *task,
             attempt_no: *attempt_no,
             template: TemplateId(1),
             body: TaskBody::default(),
         };
-        let epoch = tried
+        let epoch = attempts
             .first()
             .map_or(Epoch(1), |(_, attempt_no)| attempt_no.epoch);
         self.receive(
@@ -182,7 +182,7 @@ impl Harness {
                 master: MASTER,
                 epoch,
                 templates: vec![(TemplateId(1), Arc::new(template.clone()))],
-                tasks: tried.iter().map(task).collect(),
+                tasks: attempts.iter().map(task).collect(),
             },
         );
     }
@@ -233,14 +233,14 @@ impl Harness {
     /// Takes the runs that were started, with the runs that they are queued behind.
     pub fn take_started_runs(&mut self) -> Vec<StartedRun> {
         let starts = std::mem::take(&mut self.starts);
-        let line = |start: StartRun| {
-            let tried = (start.attempt.key.task, start.attempt.attempt_no);
-            (start.run, start.after, tried)
+        let to_started_run = |start: StartRun| {
+            let attempt = (start.attempt.key.task, start.attempt.attempt_no);
+            (start.run, start.after, attempt)
         };
-        starts.into_iter().map(line).collect()
+        starts.into_iter().map(to_started_run).collect()
     }
 
-    /// Ends a run; `end` is none if it was recalled before it started.
+    /// Reports that a run has ended. `end` is `None` if it was recalled before it started.
     pub fn end_run(&mut self, run: RunId, end: impl Into<Option<AttemptEnd>>) {
         self.input(Input::Local(RunnerEvent::Ended {
             run,
@@ -255,15 +255,15 @@ impl Harness {
     }
 }
 
-/// The end of a run that was killed as commanded.
+/// What the task runner reports for a run that it has killed.
 pub const KILLED: AttemptEnd = AttemptEnd::Lost(Loss::WorkerFault);
 
-/// The end of a run that succeeded after a second.
+/// Returns a successful result with a run time of one second.
 pub fn ran(outputs: Vec<ReturnedFile>) -> AttemptEnd {
     ran_for(Span::secs(1), outputs)
 }
 
-/// The end of a run that succeeded after this time.
+/// Returns a successful result with the run time `wall`.
 pub fn ran_for(wall: Span, outputs: Vec<ReturnedFile>) -> AttemptEnd {
     let mut ran = RunResult::without_run(String::new(), Ok(()));
     ran.measured.wall = wall;
@@ -271,7 +271,7 @@ pub fn ran_for(wall: Span, outputs: Vec<ReturnedFile>) -> AttemptEnd {
     AttemptEnd::Ran(Arc::new(ran))
 }
 
-/// A template that asks for whole cores and these input files.
+/// Returns a template that requests `cores` cores and the numbered sample inputs `files`.
 pub fn template(cores: u32, files: &[u8]) -> Template {
     Template {
         inputs: files.iter().copied().map(input).collect(),

@@ -1,4 +1,4 @@
-//! Requests for the live output of tasks.
+//! Tests of a parent's requests for the output of a task that is still running.
 
 use muster_proto::wire::{
     Frame, OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply,
@@ -11,7 +11,7 @@ use muster_proto::machine::Input;
 
 const ASK: u64 = 9;
 
-/// A worker with a task that has run for a second.
+/// Returns a worker whose task has been running for a second, its parent's link, and the run.
 fn running() -> (Harness, LinkId, RunId) {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1)]);
@@ -35,10 +35,10 @@ fn request_read(harness: &mut Harness, link: LinkId, (task, _): TaskAttempt) -> 
     harness.reads.pop()
 }
 
-/// Gives the worker what the task runner has read; returns the frames that it sends.
+/// Completes a read as the task runner would, and returns the frames that the worker then sends.
 fn answer_read(harness: &mut Harness, link: LinkId, read: OutputRead) -> Vec<Frame> {
-    let seen = Ok(chunk(&read));
-    harness.input(Input::Local(RunnerEvent::OutputRead(Box::new(read), seen)));
+    let result = Ok(chunk(&read));
+    harness.input(Input::Local(RunnerEvent::OutputRead(Box::new(read), result)));
     harness.take_frames(link)
 }
 
@@ -50,8 +50,8 @@ fn chunk(read: &OutputRead) -> OutputChunk {
     }
 }
 
-fn reply(seen: Result<OutputChunk, OutputUnavailable>) -> [Frame; 1] {
-    [Frame::from(ReadOutputReply { ask: ASK, seen })]
+fn reply(result: Result<OutputChunk, OutputUnavailable>) -> [Frame; 1] {
+    [Frame::from(ReadOutputReply { ask: ASK, seen: result })]
 }
 
 #[test]
@@ -60,8 +60,8 @@ fn the_output_of_a_running_task_can_be_read() {
     let read = request_read(&mut harness, link, first(1)).expect("it runs");
     assert_eq!((read.run, read.from), (run, 3));
     assert_eq!(read.source, OutputSource::Stderr);
-    let seen = Ok(chunk(&read));
-    assert_eq!(answer_read(&mut harness, link, read), reply(seen));
+    let result = Ok(chunk(&read));
+    assert_eq!(answer_read(&mut harness, link, read), reply(result));
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn a_disconnected_parent_gets_no_output() {
     let (mut harness, link, _) = running();
     let read = request_read(&mut harness, link, first(1)).expect("it runs");
     harness.disconnect(link);
-    let next = harness.connect_parent("f1");
-    harness.take_frames(next);
-    assert_eq!(answer_read(&mut harness, next, read), []);
+    let new_link = harness.connect_parent("f1");
+    harness.take_frames(new_link);
+    assert_eq!(answer_read(&mut harness, new_link, read), []);
 }

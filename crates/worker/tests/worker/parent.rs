@@ -1,4 +1,5 @@
-//! The link to the parent: reconnects, held results, draining.
+//! Tests of the worker's link to its parent: reconnecting, resending results, and draining. On each
+//! new link, the worker sends an *offer* of its resources and an *inventory* of its attempts.
 
 use muster_proto::machine::{FetchResult, Input};
 use muster_proto::outcome::{Loss, ReturnedFile};
@@ -9,7 +10,7 @@ use muster_worker::RunId;
 
 use crate::harness::{Harness, KILLED, MASTER, digest, first, ran, summarize_reports, template};
 
-/// The attempts that the inventory among `frames` lists.
+/// Returns the attempts listed in the inventory frames.
 fn held(frames: &[Frame]) -> Vec<AttemptId> {
     let parts = frames.iter().filter_map(|frame| match frame {
         Frame::Inventory(part) => Some(&part.held),
@@ -23,13 +24,13 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
     let mut harness = Harness::new();
     let link = harness.connect_parent("f1");
     harness.tick();
-    let said = harness.take_frames(link);
+    let frames = harness.take_frames(link);
     let shape = Resources {
         memory_bytes: 8 << 30,
         ..Resources::cores(4)
     };
     assert_eq!(
-        said[0],
+        frames[0],
         Frame::from(Offer {
             host: "node07".to_owned(),
             shapes: vec![(shape, 1)],
@@ -50,7 +51,7 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
         })
     );
     assert!(
-        matches!(&said[1..], [Frame::Inventory(part)] if part.last && part.settled && part.held.is_empty())
+        matches!(&frames[1..], [Frame::Inventory(part)] if part.last && part.settled && part.held.is_empty())
     );
 }
 
@@ -73,17 +74,17 @@ fn a_result_is_sent_on_every_new_link_until_it_is_acknowledged() {
     );
     harness.disconnect(link);
     let link = harness.connect_parent("f1");
-    let said = harness.take_frames(link);
-    let reports = said
+    let frames = harness.take_frames(link);
+    let reports = frames
         .iter()
         .position(|frame| matches!(frame, Frame::Reports(_)));
-    let inventory = said
+    let inventory = frames
         .iter()
         .position(|frame| matches!(frame, Frame::Inventory(_)));
-    assert!(reports.is_some() && reports < inventory, "{said:?}");
+    assert!(reports.is_some() && reports < inventory, "{frames:?}");
     let (task, attempt_no) = first(2);
     assert_eq!(
-        held(&said),
+        held(&frames),
         [AttemptId {
             key: TaskKey {
                 master: MASTER,
@@ -127,9 +128,9 @@ fn unfinished_fetches_continue_from_the_next_parent() {
     harness.assign(link, &template(1, &[7]), &[first(1)]);
     harness.disconnect(link);
     harness.finish_fetch(link, 7, FetchResult::Failed);
-    let next = harness.connect_parent("f1");
-    assert_eq!(harness.fetches, [(link, digest(7)), (next, digest(7))]);
-    harness.finish_fetch(next, 7, FetchResult::Stored);
+    let new_link = harness.connect_parent("f1");
+    assert_eq!(harness.fetches, [(link, digest(7)), (new_link, digest(7))]);
+    harness.finish_fetch(new_link, 7, FetchResult::Stored);
     assert_eq!(harness.take_started(), [(RunId(1), first(1))]);
 }
 
@@ -151,11 +152,11 @@ fn a_draining_worker_hands_attempts_back_and_keeps_results_until_they_are_acknow
     harness.take_frames(link);
     harness.input(Input::Drain);
     harness.tick();
-    let said = harness.take_frames(link);
-    let gone: Vec<_> = [2, 3].map(|task| (first(task), Loss::Evicted)).into();
-    assert_eq!(summarize_reports(&said), (Vec::new(), gone));
+    let frames = harness.take_frames(link);
+    let evicted: Vec<_> = [2, 3].map(|task| (first(task), Loss::Evicted)).into();
+    assert_eq!(summarize_reports(&frames), (Vec::new(), evicted));
     assert!(
-        said.iter()
+        frames.iter()
             .any(|frame| matches!(frame, Frame::Offer(offer) if offer.shapes.is_empty()))
     );
     assert!(!harness.worker.is_drained());

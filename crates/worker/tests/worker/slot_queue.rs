@@ -1,4 +1,5 @@
-//! Short attempts are queued behind running attempts.
+//! Tests for slot queues. To avoid idle time between very short runs, the worker queues the next
+//! runs behind the running one, and *recalls* a queued run if it could start sooner elsewhere.
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Loss};
@@ -9,16 +10,17 @@ use crate::harness::{
     Harness, KILLED, StartedRun, digest, first, ran_for, summarize_reports, template,
 };
 
-/// A worker of 4 cores whose last run took a millisecond, and the runs that were started when it was assigned `tasks`.
+/// Creates a four-core worker that has seen a 1 ms run, and assigns it `tasks` one-core tasks,
+/// numbered from 2. Also returns the runs that it started or queued.
 fn paced(tasks: u64) -> (Harness, LinkId, Vec<StartedRun>) {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1)]);
     let (run, _) = harness.take_started()[0];
     harness.end_run(run, ran_for(Span::millis(1), Vec::new()));
-    let all: Vec<_> = (2..2 + tasks).map(first).collect();
-    harness.assign(link, &template(1, &[]), &all);
-    let lines = harness.take_started_runs();
-    (harness, link, lines)
+    let attempts: Vec<_> = (2..2 + tasks).map(first).collect();
+    harness.assign(link, &template(1, &[]), &attempts);
+    let runs = harness.take_started_runs();
+    (harness, link, runs)
 }
 
 #[test]
@@ -31,13 +33,13 @@ fn no_run_is_queued_before_runs_are_known_to_be_short() {
 
 #[test]
 fn short_runs_are_queued_evenly_in_all_slots() {
-    let (_, _, lines) = paced(10);
-    let after: Vec<_> = lines
+    let (_, _, runs) = paced(10);
+    let after: Vec<_> = runs
         .iter()
         .map(|(run, after, _)| (run.0, after.map(|ahead| ahead.0)))
         .collect();
-    let heads = [(2, None), (3, None), (4, None), (5, None)];
-    let behind = [
+    let running = [(2, None), (3, None), (4, None), (5, None)];
+    let queued = [
         (6, Some(2)),
         (7, Some(3)),
         (8, Some(4)),
@@ -45,7 +47,7 @@ fn short_runs_are_queued_evenly_in_all_slots() {
         (10, Some(6)),
         (11, Some(7)),
     ];
-    assert_eq!(after, [&heads[..], &behind[..]].concat());
+    assert_eq!(after, [&running[..], &queued[..]].concat());
 }
 
 #[test]
@@ -65,9 +67,9 @@ fn watched_tasks_and_tasks_of_another_shape_are_not_queued() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1)]);
     harness.end_run(RunId(1), ran_for(Span::millis(1), Vec::new()));
-    let mut watched = template(2, &[]);
-    watched.policy.fast_abort_percent = Some(300);
-    harness.assign(link, &watched, &[first(2), first(3), first(4)]);
+    let mut fast_abort_template = template(2, &[]);
+    fast_abort_template.policy.fast_abort_percent = Some(300);
+    harness.assign(link, &fast_abort_template, &[first(2), first(3), first(4)]);
     assert_eq!(harness.take_started().len(), 1 + 2);
 
     let (mut harness, link, _) = paced(4);
@@ -82,9 +84,9 @@ fn a_run_that_is_queued_for_long_is_recalled_and_starts_elsewhere() {
     harness.end_run(RunId(3), ran_for(Span::millis(22), Vec::new()));
     assert_eq!(harness.recalled, [RunId(6)]);
     harness.end_run(RunId(6), None);
-    let again = harness.take_started_runs();
+    let restarted = harness.take_started_runs();
     assert_eq!(
-        again,
+        restarted,
         [(RunId(7), None, first(6))],
         "the same attempt, in the free place"
     );
@@ -118,13 +120,13 @@ fn nothing_is_queued_behind_a_recalled_run() {
     harness.assign(link, &template(1, &[]), &tasks);
     let started = harness.take_started_runs();
     assert_eq!(started.len(), 8);
-    let ahead = |run: u64| {
+    let has_follower = |run: u64| {
         started
             .iter()
             .any(|(_, after, _)| *after == Some(RunId(run)))
     };
     // Run 6 may already have left the slot of run 2, so no run can queue behind it.
-    assert!(!ahead(6) && !ahead(2) && ahead(3), "{started:?}");
+    assert!(!has_follower(6) && !has_follower(2) && has_follower(3), "{started:?}");
 }
 
 #[test]
