@@ -1,19 +1,20 @@
 //! The venv, conda environment and modules that are active in this process.
 //!
-//! A worker returns checksums of them with each result, and the submitter compares these with its
-//! own. Neither learns the other's paths.
+//! A worker sends a checksum of each with every result. The submitter compares the checksums with
+//! its own to detect a different environment, so neither side learns the other's paths.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-/// The variables that name an active environment, each with its name in messages.
+/// The environment variables that identify an active environment, each paired with the label used
+/// in messages.
 pub const VARIABLES: [(&str, &str); 3] = [
     ("VIRTUAL_ENV", "venv"),
     ("CONDA_PREFIX", "conda environment"),
     ("LOADEDMODULES", "modules"),
 ];
 
-/// The checksums of this process.
+/// Checksums of this process's values of `VARIABLES`.
 pub(crate) static CHECKSUMS: LazyLock<[u16; 3]> =
     LazyLock::new(|| values().map(|value| checksum(&value)));
 

@@ -1,9 +1,10 @@
 //! The catalog service and its clients.
 //!
 //! [`replica`] runs one replica: its links, clients and journal. [`CatalogClient`] sends requests
-//! to any replica and follows the leader. Built on a client, [`register`] keeps a name registered,
-//! and [`watch`] keeps a list of registered items up to date, also while the catalog is unreachable
-//! (C8). [`gateway`] serves the list over HTTP.
+//! to any replica and follows the leader. Two modules build on the client: [`register`] keeps a
+//! name registered, and [`watch`] maintains a local list of registered items. The list stays
+//! available while the catalog is unreachable, so running work is unaffected (guarantee C8).
+//! [`gateway`] serves the catalog's entries over HTTP.
 //!
 //! The directory and its replication are in `muster-catalog`.
 

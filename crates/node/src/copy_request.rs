@@ -1,5 +1,5 @@
-//! Sends replication requests to a master: for a mirror, a backup, a hand-over, or information
-//! about the master's process.
+//! The client side of a master's replication protocol. A request can start mirroring to a standby,
+//! take a backup, ask the primary to hand over to its standby, or query the master's process.
 
 use std::net::SocketAddr;
 
@@ -63,10 +63,10 @@ pub async fn ask(
     credentials: &Credentials,
     request: &CopyRequest,
 ) -> Result<Accepted, CopyRequestError> {
-    let dialled = Backoff::default()
+    let dial_result = Backoff::default()
         .dial(address, credentials, LinkKind::Copies, &[Role::Master])
         .await;
-    let link = dialled.map_err(|error| {
+    let link = dial_result.map_err(|error| {
         if matches!(
             error,
             DialError::Handshake {
@@ -81,36 +81,36 @@ pub async fn ask(
             CopyRequestError::Unreachable(error)
         }
     })?;
-    let (mut sending, mut receiving) = link
+    let (mut send_stream, mut recv_stream) = link
         .open()
         .await
         .map_err(|_| TransferError::ConnectionLost)?;
-    write_message(&mut sending, request).await?;
-    let reply = read_message(&mut receiving).await?;
+    write_message(&mut send_stream, request).await?;
+    let reply = read_message(&mut recv_stream).await?;
     if let Reply::Refused(refusal) = reply {
         return Err(CopyRequestError::Refused(refusal));
     }
     Ok(Accepted {
         reply,
         link,
-        sending,
-        receiving,
+        sending: send_stream,
+        receiving: recv_stream,
     })
 }
 
 /// Reads one message. Times out if the peer sends nothing for 30 seconds.
 pub(crate) async fn read_message<T: DeserializeOwned>(
-    receiving: &mut RecvStream,
+    recv_stream: &mut RecvStream,
 ) -> Result<T, TransferError> {
-    let bytes = stream::read_framed(receiving, MESSAGE_BYTES_MAX).await?;
+    let bytes = stream::read_framed(recv_stream, MESSAGE_BYTES_MAX).await?;
     copies::decode(&bytes).ok_or(TransferError::Protocol)
 }
 
 pub(crate) async fn write_message(
-    sending: &mut SendStream,
+    send_stream: &mut SendStream,
     message: &impl Serialize,
 ) -> Result<(), TransferError> {
-    stream::write(sending, &copies::encode(message)).await
+    stream::write(send_stream, &copies::encode(message)).await
 }
 
 /// The TLS alert for an unknown ALPN name.

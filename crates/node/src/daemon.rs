@@ -1,5 +1,5 @@
-//! Runs `muster master`, `muster foreman`, `muster worker` and the catalog replica: a state machine
-//! with its state directory and its links.
+//! The daemons: `muster master`, `muster foreman`, `muster worker` and the catalog replica. Each
+//! connects a state machine to a state directory and to network links.
 //!
 //! A daemon locks its state directory so that no other process can use it. The directory holds the
 //! daemon's identity, journal and store. The daemon writes its port file once it accepts
@@ -61,37 +61,39 @@ pub use worker::{
     FileSource, ParentSource, ParentState, WorkerOptions, lock_state_dir, run_worker,
 };
 
-/// Options of every daemon.
+/// Options common to all daemons.
 #[derive(Clone, Debug)]
 pub struct DaemonOptions {
     /// The state directory; created if missing.
     pub state_dir: PathBuf,
-    /// The directory of the authority that issues its certificate.
+    /// The directory of the certificate authority that issues the daemon's certificate.
     pub keys_dir: PathBuf,
     /// The listening address, if any. Port 0 means the previous port, or else any free port.
     pub listen: Option<SocketAddr>,
-    /// Further addresses to accept connections at, by TCP.
+    /// Additional addresses at which to accept TCP connections.
     pub listen_tcp: Vec<SocketAddr>,
     /// The file that holds the port while the daemon accepts connections.
     pub port_file: Option<PathBuf>,
-    /// Rate limit for file contents on links to other sites. A foreman's workers are at its own site.
+    /// Rate limit for file transfers to other sites. It does not apply between a foreman and its
+    /// workers, which are at the same site.
     pub link_rate: Option<LinkRate>,
-    /// The directory through which processes of one host and site share files, if they do.
+    /// The directory through which processes on the same host and site share cached files. `None`
+    /// disables sharing.
     pub share_dir: Option<ShareDir>,
-    /// The directory for the store of a foreman or a new master, if that is not the state directory.
+    /// Where a foreman or a new master keeps its content store. Defaults to the state directory.
     pub scratch_dir: Option<PathBuf>,
-    /// Whether a master or foreman syncs the files that its journal names.
+    /// Whether a master or foreman syncs the files that its journal refers to.
     pub durability: muster_store::Durability,
 }
 
 impl DaemonOptions {
-    /// Registers the store of a cache in the host's share directory, if there is one.
+    /// Registers `store` as a cache in the host's share directory, if sharing is enabled.
     fn host_share(&self, store: &ContentStore, credentials: &Credentials) -> Option<HostShare> {
         self.share_dir.as_ref()?.register_cache(store, credentials)
     }
 }
 
-/// The way in which a daemon uses the catalog.
+/// How a daemon uses the catalog.
 #[derive(Clone, Debug, Default)]
 pub struct Discovery {
     /// Addresses of the catalog's replicas. If empty, the daemon neither registers nor looks up anything.
@@ -100,7 +102,7 @@ pub struct Discovery {
     pub advertise: Vec<String>,
 }
 
-/// The reason why a daemon could not start, or ended by itself.
+/// The reason why a daemon failed to start or stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
     /// The state directory cannot be used.
@@ -137,7 +139,7 @@ pub enum DaemonError {
     /// The system does not provide a resource that the daemon needs.
     #[error("cannot start: {}", limits::describe(.0))]
     System(#[source] io::Error),
-    /// The event loop ended.
+    /// The event loop failed.
     #[error(transparent)]
     Drive(#[from] DriverError),
     /// The records in the journal do not describe a single replica.
@@ -165,10 +167,10 @@ pub enum DaemonError {
     )]
     NameInUse {
         project: String,
-        /// The other master.
+        /// The other master's address.
         address: String,
     },
-    /// Another process has taken the place of this master, now or before its start.
+    /// Another process has replaced this master, either while it ran or before it started.
     #[error(
         "this master is replaced: {0}. Pass --standby to follow the new master. --take-over \
          replaces the new master instead, and loses the tasks and results that only the new master \
@@ -188,10 +190,10 @@ pub enum DaemonError {
          new, empty project"
     )]
     HasStandby(String),
-    /// A standby is to take over before it has a snapshot.
+    /// A standby was asked to take over before it had received a snapshot.
     #[error("the state directory {} holds no complete copy of a master's state", .0.display())]
     NoCopy(PathBuf),
-    /// The replica of the catalog has stopped.
+    /// The catalog replica's state machine has halted.
     #[error(transparent)]
     Halted(muster_catalog::HaltReason),
 }
@@ -206,7 +208,8 @@ impl Diagnostic for DaemonError {
     }
 }
 
-/// The time that a draining daemon may take, within the ten seconds of D2.
+/// Time limit for a graceful shutdown, chosen so that a daemon exits within ten seconds of SIGTERM
+/// (guarantee D2).
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Interval at which a daemon updates its registration in the catalog.
@@ -224,7 +227,7 @@ impl PortFile {
         Ok(PortFile(path))
     }
 
-    /// Takes the place of an earlier port file at the same path.
+    /// Adopts `new`, which was written to the same path, without deleting the file.
     fn replace(&mut self, mut new: PortFile) {
         self.0 = new.0.take();
     }
@@ -233,13 +236,15 @@ impl PortFile {
 impl Drop for PortFile {
     fn drop(&mut self) {
         if let Some(path) = &self.0 {
-            // A process that reads the file later could not connect in any case.
+            // Ignore errors: a stale file is harmless, because nobody can connect to the stopped
+            // daemon anyway.
             let _ = fs::remove_file(path);
         }
     }
 }
 
-/// Starts to accept connections, at the address of the last run if the port may be chosen.
+/// Starts accepting connections from the roles in `relations`. Returns `None` if the daemon has no
+/// listening address.
 fn open_acceptor(
     common: &DaemonOptions,
     credentials: &Credentials,
@@ -250,7 +255,8 @@ fn open_acceptor(
         return Ok(None);
     };
     let mut roles: Vec<Role> = relations.iter().map(|(role, _)| *role).collect();
-    // A standby has no relation to its primary's state machine.
+    // A master also accepts other masters. Standbys are not in `relations` because they do not talk
+    // to the state machine.
     roles.extend(Some(credentials.peer().role).filter(|role| *role == Role::Master));
     Ok(Some(Acceptor {
         listener: open_listener(common, address, credentials, &roles)?,
@@ -259,7 +265,7 @@ fn open_acceptor(
     }))
 }
 
-/// Listens at `address`, at the port of the last run if the port may be chosen.
+/// Listens at `address`. If its port is 0, tries the previous run's port first.
 fn open_listener(
     common: &DaemonOptions,
     address: SocketAddr,

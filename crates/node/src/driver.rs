@@ -9,9 +9,9 @@
 //! wakes each link that has new frames. Slow work (disks, transfers, handshakes, processes) runs in
 //! other async tasks and threads, whose results arrive as inputs, so a turn never blocks.
 //!
-//! Every queue is bounded. While the machine is behind, the readers of links wait; a peer that does
-//! not read is disconnected. `link_task` runs links, `link_table` holds them, `journal_writer` owns
-//! the journal's thread, and [`muster_transfer`] moves files.
+//! Every queue is bounded. While the machine is behind, link readers pause, and a peer that does
+//! not read is disconnected. `link_task` runs links, `link_table` tracks them, `journal_writer`
+//! owns the journal's thread, and [`muster_transfer`] moves files.
 //!
 //! State machines define what messages mean. Effects that only one role has are performed by its
 //! [`LocalEffects`].
@@ -60,7 +60,8 @@ pub use shutdown_signals::listen_for_shutdown;
 pub(crate) use shutdown_signals::{ENDING_SIGNALS, exit_after, listen_for_prompt_shutdown};
 pub use store_tasks::CLEAN_REQUEST_FILE;
 
-/// The environment in which a driver runs a state machine.
+/// Everything that a driver needs to run the state machine `M`. `H` performs its role-specific
+/// effects, whose results have the type `L`.
 pub struct DriverConfig<M, L, H> {
     /// The clock for the time stamps of inputs.
     pub clock: Clock,
@@ -83,7 +84,8 @@ pub struct DriverConfig<M, L, H> {
     pub effects: H,
     /// The results of `effects`. The caller chooses the channel's capacity.
     pub local_inputs: mpsc::Receiver<L>,
-    /// A future that ends when the machine is to drain; see [`listen_for_shutdown`].
+    /// Completes when the machine should start a graceful shutdown (drain); see
+    /// [`listen_for_shutdown`].
     pub shutdown: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Returns whether a draining machine has nothing left to do.
     pub is_drained: fn(&M) -> bool,
@@ -94,22 +96,23 @@ pub struct DriverConfig<M, L, H> {
 /// The state that a master's driver shares with the async tasks that mirror and back up the master.
 #[derive(Clone, Debug)]
 pub struct Copies {
-    /// Gets the records, and limits the acknowledgements.
+    /// Receives each new journal record, and holds back acknowledgements until the standby has the
+    /// record.
     pub feed: Arc<MirrorFeed>,
-    /// Gets the connections that ask about copies.
+    /// Receives incoming replication connections.
     pub links: mpsc::Sender<Link>,
 }
 
 /// The parents to dial, and the parents that are connected.
 #[derive(Debug)]
 pub struct Parents {
-    /// The current list of parents. Each is dialled again and again until it is no longer listed.
+    /// The current list of parents. Each is redialled for as long as it stays in the list.
     pub wanted: watch::Receiver<Vec<Parent>>,
     /// Whether the link to a parent is closed when it is no longer listed. Otherwise the link is used until it breaks.
     pub closes_unwanted: bool,
-    /// The parents that are linked.
+    /// The parents that are currently connected.
     pub linked: watch::Sender<BTreeSet<Peer>>,
-    /// The projects whose masters may be linked.
+    /// The projects whose masters may be dialled.
     pub project_rules: watch::Receiver<ProjectRules>,
     /// Holds the catalog to query when a master stops answering at its configured address.
     /// Addresses are learned from parents and passed on to children.
@@ -126,8 +129,8 @@ pub struct ProjectRules {
 }
 
 impl ProjectRules {
-    /// Returns whether a peer may send tasks. A foreman may send tasks of any project, so these are
-    /// checked individually.
+    /// Returns whether `peer` may send tasks. A foreman always may: it forwards tasks from any
+    /// project, so its tasks are checked one by one.
     fn allow(&self, peer: &Peer) -> bool {
         peer.role != Role::Master || self.allow_project(&peer.name)
     }
@@ -139,7 +142,7 @@ impl ProjectRules {
         matches(&self.served) != Some(false) && matches(&self.banned) != Some(true)
     }
 
-    /// Returns the same rules for the foreman's state machine.
+    /// Converts the rules to the form in which the foreman's state machine checks individual tasks.
     pub(crate) fn for_tasks(&self) -> Option<ServedProjects> {
         let rules = self.clone();
         (self.served.is_some() || self.banned.is_some()).then(|| ServedProjects {
@@ -188,7 +191,8 @@ pub struct Parent {
     pub roles: Vec<Role>,
     /// The expected peer, if it is known.
     pub peer: Option<Peer>,
-    /// `HOST:PORT` as it was given. The name is looked up again when the parent is not reached: it may have moved.
+    /// The configured `HOST:PORT`. It is resolved again when the parent is unreachable, in case the
+    /// parent has moved.
     pub name: Option<String>,
 }
 
@@ -203,7 +207,7 @@ impl Parent {
         }
     }
 
-    /// Returns a parent that is known by a name.
+    /// Returns a parent whose host name is resolved again if it becomes unreachable.
     pub fn named(given: &GivenAddress, roles: &[Role]) -> Parent {
         Parent {
             name: Some(given.text.clone()),
@@ -223,14 +227,14 @@ impl Parent {
 
 /// Observes a machine between turns.
 pub struct Observer<M> {
-    /// Least time between two calls.
+    /// Minimum time between two calls.
     pub interval: Duration,
     /// Runs on the event loop, so it must return quickly.
     pub observe: Box<dyn FnMut(&M) + Send>,
 }
 
 impl<M> Observer<M> {
-    /// Returns an observer that publishes what `summarize` returns, when it has changed.
+    /// Returns an observer that publishes the result of `summarize` whenever it changes.
     pub fn publishing<T>(
         interval: Duration,
         summary: watch::Sender<T>,
@@ -240,10 +244,10 @@ impl<M> Observer<M> {
         T: PartialEq + Send + Sync + 'static,
     {
         let observe = move |machine: &M| {
-            let now = summarize(machine);
+            let current = summarize(machine);
             summary.send_if_modified(|summary| {
-                let has_changed = *summary != now;
-                *summary = now;
+                let has_changed = *summary != current;
+                *summary = current;
                 has_changed
             });
         };
@@ -257,11 +261,12 @@ impl<M> Observer<M> {
 /// Accepts connections.
 #[derive(Debug)]
 pub struct Acceptor {
-    /// The listener, which admits the roles below.
+    /// The listener, which admits the roles in `relations`.
     pub listener: Listener,
-    /// The relation to this process of a peer of each role.
+    /// For each role, whether its peers count as children or as users.
     pub relations: Vec<(Role, Relation)>,
-    /// The owner of a master's project. As a submitter, that person has an owner's rights here.
+    /// The owner of a master's project. This person has owner rights even when connecting with a
+    /// submitter certificate.
     pub owner: Option<String>,
 }
 
@@ -270,7 +275,8 @@ pub trait LocalEffects<C> {
     /// Starts `effect` without waiting for it.
     fn perform(&mut self, effect: C);
 
-    /// Starts the effects that have waited for the journal's records up to `lsn`. Is called after each turn.
+    /// Starts the effects that were waiting for journal records up to `lsn`. Called after each
+    /// turn.
     fn release(&mut self, _lsn: Lsn) {}
 
     /// Returns whether so many log entries wait for the disk that no more tasks should start.
@@ -285,16 +291,16 @@ impl LocalEffects<Never> for () {
     }
 }
 
-/// The reason why a driver ended before its machine was told to stop.
+/// The reason why a driver stopped without being asked to.
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
-    /// The system provides no thread for the journal.
+    /// The journal's thread could not be started.
     #[error("cannot start the journal's thread: {}", muster_transport::runtime::limits::describe(.0))]
     Thread(#[source] io::Error),
     /// Another worker of this name is connected to the parent.
     #[error("another worker of this name is connected to the parent")]
     NameTaken,
-    /// Another process has taken the place of this master.
+    /// Another process has taken over from this master.
     #[error("this master is replaced: {0}")]
     Replaced(SuccessorNotice),
     /// The journal's thread died, so that nothing can be acknowledged any more.
@@ -305,13 +311,13 @@ pub enum DriverError {
 /// Runs `machine` until it is stopped and drained, or until the drain timeout. Returns the state
 /// machine in its final state.
 ///
-/// All its records are durable then, unless the disk failed until the end.
+/// On return, all records are durable unless the disk was still failing.
 ///
 /// # Errors
 /// See [`DriverError`].
 ///
 /// # Panics
-/// Outside a tokio runtime, and if a machine without a journal makes a record.
+/// Panics if called outside a tokio runtime, or if a machine without a journal produces a record.
 pub async fn run<M, L, E, C, H>(machine: M, setup: DriverConfig<M, L, H>) -> Result<M, DriverError>
 where
     M: Machine<Input = Input<L>, Output = Output<E, C>>,

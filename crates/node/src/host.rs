@@ -40,8 +40,8 @@ pub fn cores() -> u32 {
 /// Returns the remaining time of this process's Slurm job, if known. Recent Slurm releases set
 /// `SLURM_JOB_END_TIME`; otherwise `squeue` is queried.
 pub fn job_time_left() -> Option<Span> {
-    if let Some(ends) = variable("SLURM_JOB_END_TIME") {
-        let ends_ms = first_number(&ends)?.checked_mul(1_000)?;
+    if let Some(end_time) = variable("SLURM_JOB_END_TIME") {
+        let ends_ms = first_number(&end_time)?.checked_mul(1_000)?;
         return Some(Span::millis(ends_ms.saturating_sub(wall_ms())));
     }
     let job = variable("SLURM_JOB_ID")?;
@@ -50,14 +50,15 @@ pub fn job_time_left() -> Option<Span> {
     parse_span(read_output(command, ANSWER_TIMEOUT)?.trim()).ok()
 }
 
-/// Returns what a command prints, unless it cannot start or takes longer than `timeout`.
+/// Runs a command and returns its standard output, or `None` if it cannot start or takes longer
+/// than `timeout`.
 pub(crate) fn read_output(mut command: Command, timeout: Duration) -> Option<String> {
     let (sender, answer) = mpsc::sync_channel(1);
     spawn_thread(move || sender.send(command.output().ok()?.stdout).ok());
     Some(String::from_utf8_lossy(&answer.recv_timeout(timeout).ok()?).into_owned())
 }
 
-/// Returns the number of the batch job of this process, as its batch system shows it.
+/// Returns the id of this process's batch job, as the batch system displays it.
 pub fn job_number() -> Option<String> {
     if let Some(path) = variable("_CONDOR_JOB_AD") {
         let ad = std::fs::read_to_string(path).ok()?;
@@ -72,12 +73,12 @@ pub fn job_number() -> Option<String> {
     number.filter(|_| is_batch_job(&variable))
 }
 
-/// Whether this process belongs to a batch job.
+/// Returns whether this process runs inside a batch job.
 pub fn is_in_batch_job() -> bool {
     is_batch_job(&variable)
 }
 
-/// The variables with the number of a batch job.
+/// The environment variables in which batch systems pass the job id.
 const JOB_NUMBERS: [&str; 5] = [
     "SLURM_JOB_ID",
     "JOB_ID",
@@ -86,9 +87,9 @@ const JOB_NUMBERS: [&str; 5] = [
     "FLUX_JOB_ID",
 ];
 
-/// Whether these are the variables of a batch job.
+/// Returns whether the environment read through `variable` belongs to a batch job.
 pub(crate) fn is_batch_job(variable: &impl Fn(&str) -> Option<String>) -> bool {
-    // Other programs set `JOB_ID`, too.
+    // Detect Grid Engine by `NSLOTS`, because unrelated programs also set `JOB_ID`.
     [
         "SLURM_JOB_ID",
         "PBS_JOBID",
@@ -107,11 +108,11 @@ fn scratch_of(variable: &impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
     let number = number
         .as_deref()
         .map(|number| number.split('.').next().unwrap_or(number));
-    // A `TMPDIR` that does not contain the job number is shared by all jobs.
-    let of_job = variable("TMPDIR").filter(|dir| number.is_some_and(|number| dir.contains(number)));
+    // Use `TMPDIR` only if it contains the job id. Otherwise it is shared by all jobs.
+    let job_tmpdir = variable("TMPDIR").filter(|dir| number.is_some_and(|number| dir.contains(number)));
     let dir = variable("_CONDOR_SCRATCH_DIR")
         .or_else(|| variable("SLURM_TMPDIR"))
-        .or(of_job);
+        .or(job_tmpdir);
     dir.map(PathBuf::from).filter(|dir| dir.is_absolute())
 }
 
@@ -134,14 +135,15 @@ fn memory_limit_bytes() -> u64 {
     limits.into_iter().flatten().fold(host, u64::min)
 }
 
-/// Returns the present time in the time zone of this process: that of `TZ`, or else the host's.
+/// Returns the current time in the zone given by `TZ`, or else in the host's zone.
 pub fn local_now() -> ZonedDateTime {
     let now = Timestamp::from_millisecond(wall_ms().cast_signed());
     now.unwrap_or(Timestamp::MAX)
         .to_zoned_datetime(TimeZone::system())
 }
 
-/// Claims `name` on this host until the process exits, unless another process has claimed it.
+/// Takes a host-wide lock on `name` until this process exits, by binding an abstract Unix socket.
+/// Returns `false` if the name is taken.
 pub(crate) fn claim_name(name: &str) -> bool {
     let socket =
         SocketAddr::from_abstract_name(name).and_then(|address| UnixDatagram::bind_addr(&address));
@@ -167,7 +169,7 @@ fn cgroup_memory_bytes(root: &Path, groups: &str) -> Option<u64> {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
         let file = match controllers {
             "" => "memory.max",
-            // Version 1 has a tree for each set of controllers.
+            // cgroup v1 has a separate hierarchy for each set of controllers.
             list if list.split(',').any(|name| name == "memory") => "memory.limit_in_bytes",
             _ => return None,
         };
@@ -185,7 +187,7 @@ mod tests {
 
     pub(super) fn among(variables: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
         |name| {
-            let found = variables.iter().find(|(known, _)| *known == name);
+            let found = variables.iter().find(|(key, _)| *key == name);
             found.map(|(_, value)| (*value).to_owned())
         }
     }
@@ -211,17 +213,17 @@ mod tests {
 
     #[test]
     fn a_job_has_the_directory_that_its_batch_system_has_made() {
-        let of = |variables: &[(&str, &str)]| scratch_of(&among(variables));
-        let made = |path| Some(PathBuf::from(path));
+        let scratch_for = |variables: &[(&str, &str)]| scratch_of(&among(variables));
+        let some_path = |path| Some(PathBuf::from(path));
         let tmp = ("TMPDIR", "/scratch/7");
-        assert_eq!(of(&[("SLURM_JOB_ID", "7"), ("TMPDIR", "/tmp")]), None);
-        assert_eq!(of(&[("PBS_JOBID", "7.head"), tmp]), made("/scratch/7"));
-        assert_eq!(of(&[tmp]), None, "there is no job");
+        assert_eq!(scratch_for(&[("SLURM_JOB_ID", "7"), ("TMPDIR", "/tmp")]), None);
+        assert_eq!(scratch_for(&[("PBS_JOBID", "7.head"), tmp]), some_path("/scratch/7"));
+        assert_eq!(scratch_for(&[tmp]), None, "there is no job");
         for job in ["SLURM_JOB_ID", "JOB_ID", "PBS_JOBID", "LSB_JOBID"] {
-            assert_eq!(of(&[(job, "7"), tmp]), made("/scratch/7"), "{job}");
+            assert_eq!(scratch_for(&[(job, "7"), tmp]), some_path("/scratch/7"), "{job}");
         }
-        assert_eq!(of(&[("SLURM_JOB_ID", "7")]), None);
+        assert_eq!(scratch_for(&[("SLURM_JOB_ID", "7")]), None);
         let condor = ("_CONDOR_SCRATCH_DIR", "/execute/dir_7");
-        assert_eq!(of(&[condor, tmp]), made("/execute/dir_7"));
+        assert_eq!(scratch_for(&[condor, tmp]), some_path("/execute/dir_7"));
     }
 }

@@ -1,5 +1,5 @@
-//! The problems that a master's process finds outside its state machine: a catalog without a quorum,
-//! and ssh tunnels that are down. The driver adds them to each status, so that every view has them.
+//! Process-wide warnings (notes) about problems that a master's state machine cannot see: a catalog
+//! without a quorum, and SSH tunnels that are down. The driver adds them to every status reply.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,28 +11,29 @@ use muster_transport::runtime::housekeeping;
 use muster_transport::runtime::stalls::Disk;
 
 struct HostNotes {
-    /// The names that this process cannot register for lack of a quorum.
+    /// Names whose registration failed because the catalog has no quorum.
     without_quorum: BTreeSet<String>,
     find_tunnel_notes: Option<fn() -> Vec<NoteKind>>,
     tunnel_notes: Vec<NoteKind>,
 }
 
-/// Makes the master of this process poll `find` for tunnels that are down.
+/// Registers `find` as the function that reports broken tunnels. The master polls it.
 pub fn watch_tunnels(find: fn() -> Vec<NoteKind>) {
     shared().find_tunnel_notes = Some(find);
 }
 
-/// Polls the tunnels until the future is dropped.
+/// Returns a future that polls the tunnels until dropped, or `None` if `watch_tunnels` was never
+/// called.
 pub(crate) fn poll_tunnels(state_dir: &Path) -> Option<impl Future<Output = ()> + use<>> {
     let find = shared().find_tunnel_notes?;
     Some(housekeeping::repeat(Disk::of(state_dir), move || {
-        let found = find();
-        shared().tunnel_notes = found;
+        let notes = find();
+        shared().tunnel_notes = notes;
         TUNNEL_INTERVAL
     }))
 }
 
-/// Notes whether the last registration of `name` has failed for lack of a quorum.
+/// Records whether the last registration of `name` failed because the catalog has no quorum.
 pub(crate) fn set_quorum_lost(name: &str, is_lost: bool) {
     if is_lost {
         shared().without_quorum.insert(name.to_owned());
@@ -41,7 +42,7 @@ pub(crate) fn set_quorum_lost(name: &str, is_lost: bool) {
     }
 }
 
-/// Returns the notes for the master of a project.
+/// Returns the current notes for `project`'s master.
 pub(crate) fn of(project: &str) -> Vec<NoteKind> {
     let notes = shared();
     let quorum = notes

@@ -1,11 +1,11 @@
-//! Drivers and daemons of the master, the foreman, the worker and the catalog replica.
+//! The IO side of Muster's daemons: the master, the foreman, the worker and the catalog replica.
 //!
 //! [`driver`] runs the state machine of any role with real links, disks and processes. [`daemon`]
 //! starts a role: it opens the state directory and the links, and starts the driver.
 //! [`task_runner`] performs the effects that a worker's state machine requests.
 //!
-//! [`host`] detects the resources of this host. A foreman also keeps [`pools`] of workers in batch
-//! systems, and obeys its [`site_rules`].
+//! [`host`] detects this host's resources. A foreman also manages [`pools`] of workers in batch
+//! systems, and enforces its [`site_rules`].
 //!
 //! # Where to change what
 //!
@@ -15,7 +15,7 @@
 //! - The environment variables of tasks: `task_runner/translate.rs`.
 //! - Which tasks get an overlay mount: `task_runner/overlay.rs`.
 //! - Site storage and object stores: `storage.rs`. See `docs/decisions/0022-site-storage.md`.
-//! - What is kept about finished tasks: `daemon/event_log.rs`.
+//! - The history of finished tasks: `daemon/event_log.rs`.
 //! - Mirroring and backups: `daemon/standby_driver.rs`. `muster-standby` decides which master may
 //!   acknowledge. See `docs/decisions/0017-standby.md`.
 //! - Claiming a project's name: `daemon/project_name.rs`.

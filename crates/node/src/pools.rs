@@ -1,4 +1,5 @@
-//! Manages pools by running the batch system commands that `muster_pool` requests.
+//! Manages pools, the sets of batch jobs or SSH hosts on which a foreman starts workers.
+//! `muster_pool` decides what to submit and cancel; this module runs the batch system's commands.
 //!
 //! A foreman manages the pools whose directories are below its state directory, using threads in
 //! its own process. `muster pool` edits the definitions there, and the foreman notices changes

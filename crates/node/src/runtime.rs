@@ -1,4 +1,4 @@
-//! The async runtime of a command, and the signals that interrupt it.
+//! The async runtime and signal handling for command-line tools.
 
 use std::io;
 

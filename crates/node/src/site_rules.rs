@@ -30,25 +30,27 @@ pub use weight::{BadWeight, Weight};
 pub struct RulesFile {
     /// Whom users should contact about the site.
     contact: Option<String>,
-    /// The most cores that tasks use together.
+    /// Maximum number of cores that all tasks use together.
     cores: Option<u32>,
-    /// The most jobs that all pools have.
+    /// Maximum number of batch jobs across all pools.
     pub jobs: Option<u32>,
-    /// The most workers and foremen that are linked.
+    /// Maximum number of connected workers and foremen.
     connections: Option<u32>,
-    /// Hours of work that the site holds in reserve in case a master becomes unreachable.
+    /// How many hours of extra work the site fetches in advance, in case a master becomes
+    /// unreachable.
     reserve_hours: f64,
-    /// When tasks may begin, such as `Mon-Fri 18:00-08:00`; always, if it is empty.
+    /// When tasks may start, such as `Mon-Fri 18:00-08:00`. An empty list means always.
     hours: Vec<Hours>,
-    /// The projects that are served: a regular expression for whole names.
+    /// A regular expression that a project's whole name must match for the project to be served.
     pub projects: Option<String>,
-    /// The projects that are not served.
+    /// A regular expression for projects that are never served.
     banned_projects: Option<String>,
-    /// The people whose tasks run; all, if it is empty.
+    /// The people whose tasks may run. An empty list means everyone.
     people: Vec<String>,
     /// The people whose tasks do not run.
     banned_people: Vec<String>,
-    /// The served people who may write to the site's data. If empty, all of them may.
+    /// The people who may write to the site's data. An empty list means everyone whose tasks may
+    /// run.
     writers: Vec<String>,
     /// The weights of projects that share the site. The default weight is 1.
     pub weights: BTreeMap<String, Weight>,
@@ -56,7 +58,7 @@ pub struct RulesFile {
     budget: Vec<budget::BudgetRule>,
 }
 
-/// Days of the week and times of a day.
+/// A daily time window on a range of weekdays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 struct Hours {
@@ -109,7 +111,7 @@ impl Hours {
         })
     }
 
-    /// Whether these hours include `minute` of `day`.
+    /// Returns whether this window includes `minute` of `day`.
     fn contain(self, day: u32, minute: u32) -> bool {
         let (first, last) = self.days;
         let is_day = |day: u32| {
@@ -122,7 +124,7 @@ impl Hours {
         if self.begins < self.ends {
             is_day(day) && (self.begins..self.ends).contains(&minute)
         } else {
-            // The night belongs to the day on which it begins.
+            // A window that crosses midnight belongs to the day on which it starts.
             is_day(day) && minute >= self.begins || is_day((day + 6) % 7) && minute < self.ends
         }
     }
@@ -137,7 +139,7 @@ pub struct StopOrder {
     pub reason: String,
 }
 
-/// The path of the rules in a foreman's state directory.
+/// Returns the path of the rules file in a foreman's state directory.
 pub fn rules_path(state_dir: &Path) -> PathBuf {
     state_dir.join("site.toml")
 }
@@ -150,9 +152,9 @@ impl StopOrder {
     /// Reads the order in a foreman's state directory, if there is one.
     pub fn read(state_dir: &Path) -> Option<StopOrder> {
         let text = fs::read_to_string(order_path(state_dir)).ok()?;
-        let (how, reason) = text.split_once('\n')?;
+        let (mode, reason) = text.split_once('\n')?;
         Some(StopOrder {
-            state: match how {
+            state: match mode {
                 "now" => SiteState::Stopped,
                 "leaving" => SiteState::Leaving,
                 _ => SiteState::Closed,
@@ -170,14 +172,14 @@ impl StopOrder {
                 Ok(()) | Err(_) => Ok(()),
             };
         };
-        let how = match order.state {
+        let mode = match order.state {
             SiteState::Stopped => "now",
             SiteState::Leaving => "leaving",
             SiteState::Open | SiteState::Closed => "later",
         };
-        let draft = path.with_extension("new");
-        fs::write(&draft, format!("{how}\n{}\n", order.reason))?;
-        fs::rename(draft, path)
+        let temp_path = path.with_extension("new");
+        fs::write(&temp_path, format!("{mode}\n{}\n", order.reason))?;
+        fs::rename(temp_path, path)
     }
 }
 
@@ -328,9 +330,9 @@ mod tests {
             RulesFile::read(dir.path())
         };
         let rules = read("cores = 40\nprojects = 'fold.*'\ncontact = 'root'").expect("rules");
-        let now = rules.now(None);
+        let effective = rules.now(None);
         assert_eq!(
-            (now.site.cores_milli_max, now.site.state),
+            (effective.site.cores_milli_max, effective.site.state),
             (Some(40_000), SiteState::Open)
         );
         let order = StopOrder {
@@ -338,10 +340,10 @@ mod tests {
             reason: "power cut".to_owned(),
         };
         StopOrder::write(Some(&order), dir.path()).expect("a disk");
-        let now = rules.now(StopOrder::read(dir.path()).as_ref());
-        assert_eq!(now.site.state, SiteState::Stopped);
+        let effective = rules.now(StopOrder::read(dir.path()).as_ref());
+        assert_eq!(effective.site.state, SiteState::Stopped);
         assert_eq!(
-            now.site.note.map(|note| note.to_string()).as_deref(),
+            effective.site.note.map(|note| note.to_string()).as_deref(),
             Some("stopped by the site: power cut; ask root")
         );
         for text in [

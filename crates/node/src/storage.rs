@@ -1,4 +1,5 @@
-//! The directories and object stores that a foreman offers as its site's data. All calls block.
+//! Site storage: the directories and object stores from which a foreman reads task inputs and to
+//! which it writes outputs. Each is configured under a name and called an *offer*. All calls block.
 //!
 //! Each file that Muster writes has a *mark*, which records the writer and the version. The mark is
 //! an extended attribute in a directory, and metadata in an object store. If neither is supported,
@@ -47,7 +48,7 @@ pub struct DataOffer {
 /// The location of offered data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataLocation {
-    /// A directory of this host.
+    /// A directory on this host.
     Directory(PathBuf),
     /// An object store.
     Remote(Remote),
@@ -65,7 +66,8 @@ pub(crate) struct SiteStorage {
 struct OpenOffer {
     backend: Box<dyn Backend>,
     is_writable: bool,
-    /// Each offer has its own threads, because it may be on a file system of its own.
+    /// Each offer has its own threads, because each may be on a different file system that can
+    /// stall independently.
     threads: ThreadPool,
     disk: Option<Disk>,
 }
@@ -74,7 +76,7 @@ struct OpenOffer {
 trait Backend: fmt::Debug + Send + Sync {
     fn kind(&self) -> StorageKind;
 
-    /// Copies a file into the store, unless it differs from the `expected` one.
+    /// Copies a file into the content store. Fails if it does not match `expected`.
     fn import(
         &self,
         path: &Path,
@@ -89,15 +91,17 @@ trait Backend: fmt::Debug + Send + Sync {
     /// Copies the contents of a file to `out`.
     fn read(&self, path: &Path, out: &mut dyn io::Write, abort: &AtomicBool) -> io::Result<()>;
 
-    /// Returns the files below a directory by their paths there.
+    /// Lists the files below `dir`, keyed by their paths relative to it.
     fn list(&self, dir: &Path, abort: &AtomicBool) -> io::Result<BTreeMap<PathBuf, ListedFile>>;
 
-    /// Looks up the mode of a file that was listed without one, and has no downloaded copy.
+    /// Returns whether a file is executable. Only needed if the listing has no modes and the file
+    /// was not downloaded.
     fn is_executable(&self, _path: &Path, _abort: &AtomicBool) -> io::Result<bool> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Copies a whole directory to a local one, if that is faster than reading its files one by one.
+    /// Copies a whole directory to a local directory. Does nothing unless that is faster than
+    /// reading the files one by one.
     fn download(&self, _dir: &Path, _target: &Path, _abort: &AtomicBool) -> io::Result<()> {
         Ok(())
     }
@@ -118,20 +122,20 @@ trait Backend: fmt::Debug + Send + Sync {
 /// A file in the listing of a directory.
 struct ListedFile {
     bytes: u64,
-    /// `None` if the listing has no modes. A downloaded copy then has the mode.
+    /// `None` if the listing has no modes, in which case the downloaded copy's mode is used.
     is_executable: Option<bool>,
 }
 
-/// A file in a storage.
+/// A file that already exists in site storage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ExistingFile {
     bytes: u64,
-    /// Changes when the file is written.
+    /// A fingerprint of the file's metadata, which changes whenever the file is written.
     stamp: String,
     mark: Option<Mark>,
 }
 
-/// Says who has written a file. Its JSON is a stored format.
+/// Records who wrote a file. The JSON form is persisted, so it must stay compatible.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Mark {
     project: String,
@@ -167,8 +171,8 @@ struct NewFile<'a> {
     replaces: Option<&'a ExistingFile>,
 }
 
-/// Concurrent reads and writes per offer. A bucket gets more threads, because its requests mostly
-/// wait.
+/// Number of concurrent reads and writes per offer. A bucket gets more threads, because its
+/// requests mostly wait for the network.
 const DIRECTORY_THREADS: usize = 4;
 const BUCKET_THREADS: usize = 8;
 
@@ -218,7 +222,7 @@ impl SiteStorage {
         }
     }
 
-    /// Whether the site offers the storage that a path begins with.
+    /// Returns whether the first component of `path` names one of the site's offers.
     pub fn offers(&self, path: &RelPath) -> bool {
         self.locate(path).is_some()
     }
@@ -229,37 +233,38 @@ impl SiteStorage {
         path: &RelPath,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        // A path outside all offers is rejected without blocking IO.
+        // Run `work` inline for an unknown offer, because it then fails without any IO.
         let Some((offer, _)) = self.locate(path) else {
             return Some(work());
         };
         let disk = offer.disk.clone();
-        let probed = move || {
+        let probe_and_work = move || {
             disk.iter().for_each(Disk::probe);
             work()
         };
-        offer.threads.run(probed).await.ok()
+        offer.threads.run(probe_and_work).await.ok()
     }
 
-    /// Copies a file into the store, unless it differs from the `expected` one.
+    /// Copies a file, or an archive of a directory, into the content store. Fails if it does not
+    /// match `expected`.
     pub fn import(
         &self,
         path: &RelPath,
         expected: Option<FileRef>,
         abort: &AtomicBool,
     ) -> Result<FileRef, DataUnavailable> {
-        let (offer, below) = self.locate(path).ok_or(DataUnavailable::NotOffered)?;
-        let below = below.ok_or(DataUnavailable::NoFile)?;
-        match below
+        let (offer, relative_path) = self.locate(path).ok_or(DataUnavailable::NotOffered)?;
+        let relative_path = relative_path.ok_or(DataUnavailable::NoFile)?;
+        match relative_path
             .parent()
-            .filter(|_| below.ends_with(DataPlace::ALL_BELOW))
+            .filter(|_| relative_path.ends_with(DataPlace::ALL_BELOW))
         {
             Some(dir) => archive::import(&*offer.backend, dir, &self.store, expected, abort),
-            None => offer.backend.import(&below, &self.store, expected, abort),
+            None => offer.backend.import(&relative_path, &self.store, expected, abort),
         }
     }
 
-    /// Carries out a request. The caller lets no other request write the same path meanwhile.
+    /// Performs a write or check request. The caller must serialise requests for the same path.
     pub fn write(
         &self,
         request: &WriteRequest,
@@ -268,14 +273,14 @@ impl SiteStorage {
         let located = self
             .locate(&request.frame.place.path)
             .filter(|(offer, _)| offer.is_writable);
-        let (offer, below) = located.ok_or(WriteFailure::NotWritable)?;
+        let (offer, relative_path) = located.ok_or(WriteFailure::NotWritable)?;
         let kind = offer.backend.kind();
         match &request.frame.write {
             None => request.frame.check.map_or(Ok(kind), |check| {
-                let below = below.ok_or(WriteFailure::BadPath)?;
+                let relative_path = relative_path.ok_or(WriteFailure::BadPath)?;
                 self.check(
                     &*offer.backend,
-                    &below,
+                    &relative_path,
                     &request.frame.place.path,
                     check,
                     abort,
@@ -292,7 +297,7 @@ impl SiteStorage {
             Some(write) => self
                 .write_file(
                     &*offer.backend,
-                    &below.ok_or(WriteFailure::BadPath)?,
+                    &relative_path.ok_or(WriteFailure::BadPath)?,
                     request,
                     write,
                     abort,
@@ -304,13 +309,13 @@ impl SiteStorage {
     fn check(
         &self,
         backend: &dyn Backend,
-        below: &Path,
+        relative_path: &Path,
         path: &RelPath,
         check: StorageCheck,
         abort: &AtomicBool,
     ) -> Result<(), WriteFailure> {
-        let failed = |error| failure_of(path, &error);
-        let existing = backend.find(below, abort).map_err(failed)?;
+        let to_failure = |error| failure_of(path, &error);
+        let existing = backend.find(relative_path, abort).map_err(to_failure)?;
         let StorageCheck::HasOutput(file) = check else {
             return Ok(());
         };
@@ -319,7 +324,7 @@ impl SiteStorage {
             Some(mark) if mark.version.file == file => Ok(()),
             Some(_) => Err(WriteFailure::NoContents),
             None if existing.bytes == file.bytes
-                && backend.hash(below, abort).map_err(failed)? == file.digest =>
+                && backend.hash(relative_path, abort).map_err(to_failure)? == file.digest =>
             {
                 Ok(())
             }
@@ -335,30 +340,30 @@ impl SiteStorage {
     fn write_file(
         &self,
         backend: &dyn Backend,
-        below: &Path,
+        relative_path: &Path,
         request: &WriteRequest,
         write: &FileWrite,
         abort: &AtomicBool,
     ) -> Result<(), WriteFailure> {
         let (path, file) = (&request.frame.place.path, write.version.file);
-        let failed = |error| failure_of(path, &error);
+        let to_failure = |error| failure_of(path, &error);
         let mark = Mark {
             project: request.project.clone(),
             person: request.frame.person.clone(),
             version: write.version,
         };
-        let existing = backend.find(below, abort).map_err(failed)?;
+        let existing = backend.find(relative_path, abort).map_err(to_failure)?;
         if let Some(existing) = &existing {
             let is_needed = match self.mark_of(path, existing) {
-                Some(earlier)
-                    if (&earlier.project, &earlier.person) == (&mark.project, &mark.person) =>
+                Some(old_mark)
+                    if (&old_mark.project, &old_mark.person) == (&mark.project, &mark.person) =>
                 {
-                    write.version.replaces(&earlier.version)?
+                    write.version.replaces(&old_mark.version)?
                 }
-                Some(earlier) if earlier.version.file == file => false,
+                Some(old_mark) if old_mark.version.file == file => false,
                 Some(_) => return Err(WriteFailure::OtherOwner),
                 None if existing.bytes == file.bytes
-                    && backend.hash(below, abort).map_err(failed)? == file.digest =>
+                    && backend.hash(relative_path, abort).map_err(to_failure)? == file.digest =>
                 {
                     false
                 }
@@ -374,48 +379,49 @@ impl SiteStorage {
                 .ensure_verified(file.digest, FileUse::Data)
                 .is_err()
         {
-            // This removes a damaged copy, so that it is fetched again.
+            // Verifying removes a damaged copy, so that it is fetched again.
             self.store.verify(file.digest).ok();
             return Err(WriteFailure::NoContents);
         }
         let new = NewFile {
-            source: &self.store.separate_path(file.digest).map_err(failed)?,
+            source: &self.store.separate_path(file.digest).map_err(to_failure)?,
             executable: write.executable,
             mark: &mark,
             replaces: existing.as_ref(),
         };
-        backend.write(below, &new, abort).map_err(failed)?;
+        backend.write(relative_path, &new, abort).map_err(to_failure)?;
         match backend
-            .find(below, abort)
-            .map_err(failed)?
+            .find(relative_path, abort)
+            .map_err(to_failure)?
             .filter(|written| written.bytes == file.bytes)
         {
             Some(ExistingFile {
                 mark: None, stamp, ..
-            }) => self.ledger.add(path, &stamp, &mark).map_err(failed),
+            }) => self.ledger.add(path, &stamp, &mark).map_err(to_failure),
             Some(written) if written.mark == Some(mark) => Ok(()),
-            Some(_) | None => Err(failed(io::ErrorKind::AlreadyExists.into())),
+            Some(_) | None => Err(to_failure(io::ErrorKind::AlreadyExists.into())),
         }
     }
 
-    /// Returns the offer that a path begins with, and the rest of the path if that stays below it.
+    /// Splits `path` into its offer and a relative path. The relative path is `None` if it is empty
+    /// or could escape the offer.
     fn locate(&self, path: &RelPath) -> Option<(&OpenOffer, Option<PathBuf>)> {
         let offer = self.offers.get(path.parts().next()?)?;
         let bytes = path.as_bytes();
         let parts = Vec::from_iter(bytes.split(|byte| *byte == b'/').skip(1));
-        let is_below = !parts.is_empty()
+        let is_inside = !parts.is_empty()
             && parts
                 .iter()
                 .all(|part| !matches!(*part, b"" | b"." | b".."));
         Some((
             offer,
-            is_below.then(|| parts.into_iter().map(OsStr::from_bytes).collect()),
+            is_inside.then(|| parts.into_iter().map(OsStr::from_bytes).collect()),
         ))
     }
 }
 
-/// Logs an error and converts it for the master. If a file appeared during the write, the retry
-/// determines its owner.
+/// Logs an IO error and converts it to a `WriteFailure`. A file that appeared during the write
+/// counts as a storage error, so that the retry can determine its owner.
 fn failure_of(path: &RelPath, error: &io::Error) -> WriteFailure {
     tracing::warn!(%path, %error, "cannot use the destination of an output in the site's storage");
     if muster_store::is_full(error) {
@@ -430,7 +436,7 @@ fn failure_of(path: &RelPath, error: &io::Error) -> WriteFailure {
     }
 }
 
-/// Copies an open file of this length into the store, unless it differs from the `expected` one.
+/// Copies an open file of length `bytes` into the store. Fails if it does not match `expected`.
 fn store_file(
     mut file: impl io::Read,
     bytes: u64,

@@ -1,10 +1,10 @@
-//! Performs the effects of a worker's state machine: executes attempts in slots, and reports their
-//! results.
+//! Executes task attempts for a worker's state machine, and reports their results.
 //!
-//! One async task per slot talks to the slot's supervisor. A slot is added when the state machine
-//! starts an attempt and no slot is idle, and is never removed. If a supervisor dies, its slot
-//! starts a new supervisor for the next attempt. The state machine limits the number of attempts,
-//! so the task runner only has to find an idle slot.
+//! Attempts run in slots. Each slot has a supervisor, a process that runs one attempt at a time,
+//! and an async task that talks to it. A slot is added when the state machine starts an attempt and
+//! no slot is idle, and is never removed. If a supervisor dies, its slot starts a new one for the
+//! next attempt. The state machine limits the number of attempts, so the task runner only has to
+//! find an idle slot.
 
 mod gpus;
 mod left_results;
@@ -42,7 +42,7 @@ pub use translate::{BaseEnv, EnvSource};
 /// because the state machine may see results before the slot reads its next request.
 const SLOT_REQUESTS_MAX: usize = 64;
 
-/// Capacity of the cache of shared specs, which exceeds the usual number of active templates.
+/// Capacity of the `SharedSpec` cache, chosen to exceed the usual number of active task templates.
 const SHARED_MAX: usize = 16;
 
 /// Executes the attempts of one worker. In this module's identifiers, "run" means an attempt.
@@ -53,16 +53,17 @@ pub struct TaskRunner {
     protection: Option<TaskProtection>,
     overlay: OverlayRule,
     gpus: Gpus,
-    /// Starts supervisors and reads live output, both of which wait for the worker's disk.
+    /// Threads for starting supervisors and reading live output, both of which can block on the
+    /// disk.
     threads: ThreadPool,
-    /// What the runs of recent templates have in common.
+    /// Cache of the settings that all runs of a task template share.
     shared: VecDeque<KnownShared>,
     store: StoreHandle,
     tasks: Tasks,
     slots: Vec<SlotHandle>,
     idle: Vec<usize>,
     busy: BTreeMap<RunId, usize>,
-    /// Finished runs, reported by the slots before the state machine is told of them.
+    /// Runs that have finished. Slots report them here before they notify the state machine.
     freed: mpsc::Receiver<RunId>,
     free: mpsc::Sender<RunId>,
     ended: mpsc::Sender<RunnerEvent>,
@@ -126,7 +127,7 @@ impl TaskRunner {
         Self { protection, ..self }
     }
 
-    /// Lets runs with large inputs have an overlay, also without root.
+    /// Sets when runs get an overlay mount for large inputs on a worker without root.
     #[must_use]
     pub fn with_overlay(self, overlay: OverlayRule) -> Self {
         Self { overlay, ..self }
@@ -141,7 +142,7 @@ impl TaskRunner {
                 }
             }
         }
-        // If the run ahead has finished meanwhile, its slot is empty and any idle slot is as good.
+        // Queue behind the requested run if it is still active. Otherwise any idle slot will do.
         let ahead = start.after.and_then(|ahead| self.busy.get(&ahead).copied());
         let slot = ahead
             .or_else(|| self.take_idle_slot(start))
@@ -157,24 +158,24 @@ impl TaskRunner {
         self.send_to_slot(slot, ToSupervisor::Run(Box::new(run)));
     }
 
-    /// Takes an idle slot, preferably one whose last run had the same GPUs and CPUs, because its
-    /// function server can then stay.
+    /// Takes an idle slot, preferring one whose last run had the same GPUs and CPUs. The slot can
+    /// then keep its function server, the long-lived process that runs function calls.
     fn take_idle_slot(&mut self, start: &StartRun) -> Option<usize> {
         let last = self.idle.len().checked_sub(1)?;
-        let same = self.idle.iter().rposition(|slot| {
+        let matching = self.idle.iter().rposition(|slot| {
             self.slots[*slot].gpus == start.gpus && self.slots[*slot].processors == start.cpus
         });
-        Some(self.idle.remove(same.unwrap_or(last)))
+        Some(self.idle.remove(matching.unwrap_or(last)))
     }
 
-    /// Reads what a run has written, outside the event loop, because the disk may be slow.
-    fn read_live_output(&mut self, look: Box<OutputRead>) {
-        let slot = self.busy.get(&look.run).copied();
-        let (fork_server, seen) = (Arc::clone(&self.fork_server), self.ended.clone());
+    /// Reads a running attempt's output on a thread, because the disk may be slow.
+    fn read_live_output(&mut self, request: Box<OutputRead>) {
+        let slot = self.busy.get(&request.run).copied();
+        let (fork_server, events) = (Arc::clone(&self.fork_server), self.ended.clone());
         let threads = self.threads.clone();
         self.tasks.spawn("look", async move {
-            let OutputRead { source, from, .. } = (*look).clone();
-            let attempt_no = look.attempt.attempt_no;
+            let OutputRead { source, from, .. } = (*request).clone();
+            let attempt_no = request.attempt.attempt_no;
             let read = threads.run(move || match slot {
                 Some(slot) => fork_server.read_live_output(slot, &source, from),
                 None => Err(io::ErrorKind::NotFound.into()),
@@ -187,8 +188,8 @@ impl TaskRunner {
                 }),
                 Ok(Err(_)) | Err(_) => Err(OutputUnavailable::NoFile),
             };
-            // If the worker has stopped, the output is not needed.
-            seen.send(RunnerEvent::OutputRead(look, output)).await.ok();
+            // Ignore the error, which means that the worker has stopped.
+            events.send(RunnerEvent::OutputRead(request, output)).await.ok();
         });
     }
 
@@ -197,14 +198,14 @@ impl TaskRunner {
         let SlotHandle {
             gpus, processors, ..
         } = &self.slots[slot];
-        let is_same = |known: &KnownShared| {
-            Arc::ptr_eq(&known.template, &start.template)
-                && known.resources == start.resources
-                && known.gpus == *gpus
-                && known.processors == *processors
+        let is_same = |cached: &KnownShared| {
+            Arc::ptr_eq(&cached.template, &start.template)
+                && cached.resources == start.resources
+                && cached.gpus == *gpus
+                && cached.processors == *processors
         };
-        if let Some(known) = self.shared.iter().find(|known| is_same(known)) {
-            return Arc::clone(&known.shared);
+        if let Some(cached) = self.shared.iter().find(|cached| is_same(cached)) {
+            return Arc::clone(&cached.shared);
         }
         let variables = self.gpus.environment(gpus);
         let shared = translate::shared_spec(start, &self.base_env, variables);
@@ -286,10 +287,10 @@ impl LocalEffects<RunnerCommand> for TaskRunner {
                     wall_max,
                 },
             ),
-            RunnerCommand::ReadOutput(look) => self.read_live_output(look),
+            RunnerCommand::ReadOutput(request) => self.read_live_output(request),
             RunnerCommand::FreeSpace => {
                 for slot in &self.slots {
-                    // A slot with a full queue is asked again the next time.
+                    // Skip a slot whose queue is full. The next `FreeSpace` command reaches it.
                     slot.requests.try_send(ToSupervisor::DropIdleCopies).ok();
                 }
             }

@@ -1,5 +1,5 @@
-//! Tests of the driver, of transfers and of the client with a scripted state machine, over
-//! loopback.
+//! Integration tests for the driver, file transfers and the client. They run a scripted state
+//! machine (see `toy`) over loopback connections.
 
 #![expect(
     clippy::wildcard_enum_match_arm,

@@ -30,24 +30,25 @@ pub async fn resolve(texts: &[String]) -> Vec<SocketAddr> {
 
 /// Returns the addresses to advertise for a process that listens at `local`.
 ///
-/// A specific address is returned as it is. For an unspecified address, returns the source
-/// addresses of the routes to `far` and to the internet. The fallbacks are the interface addresses,
-/// and finally the loopback address.
+/// A specific address is returned unchanged. For a wildcard address, returns the source addresses
+/// of the routes to the `remote` addresses and to the internet. Falls back to the interface
+/// addresses, and finally to the loopback address.
 ///
 /// Sends nothing: the operating system only looks up its routes.
-pub fn advertised_addresses(local: SocketAddr, far: &[SocketAddr]) -> Vec<String> {
+pub fn advertised_addresses(local: SocketAddr, remote: &[SocketAddr]) -> Vec<String> {
     if !local.ip().is_unspecified() {
         return vec![local.to_string()];
     }
-    // Addresses reserved for documentation (RFC 5737, RFC 3849) stand for the default routes.
-    let world = SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), 9));
-    let world_v6 = local
+    // Find the default routes by looking up addresses reserved for documentation (RFC 5737, RFC
+    // 3849).
+    let internet = SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), 9));
+    let internet_v6 = local
         .is_ipv6()
         .then(|| SocketAddr::from((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9)));
     let mut addresses = Vec::new();
-    for far in far.iter().chain([&world]).chain(&world_v6) {
+    for remote in remote.iter().chain([&internet]).chain(&internet_v6) {
         let is_usable = |ip: &IpAddr| !ip.is_loopback() && (ip.is_ipv4() || local.is_ipv6());
-        if let Some(ip) = local_ip_towards(*far).filter(is_usable) {
+        if let Some(ip) = local_ip_towards(*remote).filter(is_usable) {
             let address = SocketAddr::new(ip, local.port()).to_string();
             if !addresses.contains(&address) && addresses.len() < ADDRESSES_MAX {
                 addresses.push(address);
@@ -86,14 +87,14 @@ pub fn addresses_for_nodes(local: SocketAddr) -> Vec<String> {
 /// Returns the addresses in `texts` that are also valid on other hosts. Loopback addresses and
 /// unqualified names are kept only if there is nothing else.
 pub fn for_other_hosts(mut texts: Vec<String>) -> Vec<String> {
-    let is_bare = |text: &String| text.parse::<SocketAddr>().is_err() && !text.contains('.');
-    let rank = |text: &String| (is_loopback(text), is_bare(text));
+    let is_unqualified = |text: &String| text.parse::<SocketAddr>().is_err() && !text.contains('.');
+    let rank = |text: &String| (is_loopback(text), is_unqualified(text));
     let best = texts.iter().map(rank).min();
     texts.retain(|text| Some(rank(text)) == best);
     texts
 }
 
-/// Whether `HOST:PORT` is written as an address of the loopback interface.
+/// Returns whether `text`, in `HOST:PORT` form, is `localhost` or a literal loopback address.
 pub fn is_loopback(text: &str) -> bool {
     let parsed = text.parse::<SocketAddr>();
     text.starts_with("localhost:")
@@ -130,13 +131,13 @@ pub async fn first_that_answers(
         return addresses.first().copied();
     }
     let ((sender, mut answers), mut tasks) = (mpsc::channel(1), Tasks::new());
-    for (&address, turn) in addresses.iter().take(ADDRESSES_MAX).zip(0..) {
+    for (&address, index) in addresses.iter().take(ADDRESSES_MAX).zip(0..) {
         let (sender, credentials) = (sender.clone(), credentials.clone());
         tasks.spawn("probe", async move {
-            sleep(STAGGER * turn).await;
+            sleep(STAGGER * index).await;
             if let Ok(link) = dial(address, &credentials, LinkKind::Certificates, roles).await {
                 link.close(CloseCode::Done);
-                // The receiver is gone if another address was faster.
+                // Ignore the error, which means that another address answered first.
                 sender.try_send(address).ok();
             }
         });
@@ -146,9 +147,9 @@ pub async fn first_that_answers(
     answered.or(addresses.first().copied())
 }
 
-/// The head start of each address before the next, as in RFC 8305.
+/// Delay between the probes of consecutive addresses, as in RFC 8305.
 const STAGGER: Duration = Duration::from_millis(250);
-/// The time within which one of several addresses has to answer, also by TCP.
+/// Time limit for any probed address to answer, including the fallback to TCP.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns this host's addresses that other hosts can use, IPv4 first. An IPv6 socket accepts both
@@ -175,14 +176,14 @@ pub fn is_own_address(address: SocketAddr, port: u16) -> bool {
     address.port() == port && is_local()
 }
 
-/// Returns the local address on the route to `far`.
-fn local_ip_towards(far: SocketAddr) -> Option<IpAddr> {
-    let unspecified: IpAddr = match far {
+/// Returns the source address of the route to `remote`.
+fn local_ip_towards(remote: SocketAddr) -> Option<IpAddr> {
+    let unspecified: IpAddr = match remote {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = std::net::UdpSocket::bind(SocketAddr::new(unspecified, 0)).ok()?;
-    socket.connect(far).ok()?;
+    socket.connect(remote).ok()?;
     let ip = socket.local_addr().ok()?.ip();
     (!ip.is_unspecified()).then_some(ip)
 }
@@ -193,28 +194,28 @@ mod tests {
 
     #[test]
     fn wildcard_address_is_advertised_as_a_dialable_address() {
-        let far = SocketAddr::from(([127, 0, 0, 1], 7));
-        let told = advertised_addresses(SocketAddr::from(([0, 0, 0, 0], 9_097)), &[far]);
+        let remote = SocketAddr::from(([127, 0, 0, 1], 7));
+        let advertised = advertised_addresses(SocketAddr::from(([0, 0, 0, 0], 9_097)), &[remote]);
         let has_network = !interface_addresses(SocketAddr::from(([0, 0, 0, 0], 0))).is_empty();
         assert_eq!(
-            told.iter().any(|address| is_loopback(address)),
+            advertised.iter().any(|address| is_loopback(address)),
             !has_network,
-            "{told:?}"
+            "{advertised:?}"
         );
-        let one = SocketAddr::from(([10, 1, 2, 3], 5));
-        assert_eq!(advertised_addresses(one, &[far]), ["10.1.2.3:5"]);
+        let specific = SocketAddr::from(([10, 1, 2, 3], 5));
+        assert_eq!(advertised_addresses(specific, &[remote]), ["10.1.2.3:5"]);
     }
 
     #[test]
     fn loopback_addresses_and_bare_names_are_passed_on_only_for_lack_of_others() {
-        let passed =
+        let select =
             |texts: &str| for_other_hosts(texts.split(' ').map(str::to_owned).collect()).join(" ");
         assert_eq!(
-            passed("localhost:1 head:1 10.0.0.1:1 a.example.org:1 [::1]:1"),
+            select("localhost:1 head:1 10.0.0.1:1 a.example.org:1 [::1]:1"),
             "10.0.0.1:1 a.example.org:1"
         );
-        assert_eq!(passed("127.0.1.1:1 head:1"), "head:1");
-        assert_eq!(passed("127.0.0.1:1 127.0.0.1:2"), "127.0.0.1:1 127.0.0.1:2");
+        assert_eq!(select("127.0.1.1:1 head:1"), "head:1");
+        assert_eq!(select("127.0.0.1:1 127.0.0.1:2"), "127.0.0.1:1 127.0.0.1:2");
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! A client of the catalog: sends requests to any replica, and retries until a deadline.
 //!
 //! Commands are numbered within a session, so a command whose response was lost can be resent and
-//! is still applied only once (C10). After the deadline, [`CatalogError`] reports whether the
-//! change may have been applied.
+//! is still applied only once (guarantee C10). After the deadline, [`CatalogError`] reports whether
+//! the change may have been applied.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -44,7 +44,7 @@ pub struct CatalogClient {
 #[derive(Clone, Copy, Debug)]
 struct Session {
     number: u64,
-    /// The number of the last command.
+    /// Sequence number of the last command.
     seq: u64,
 }
 
@@ -63,7 +63,7 @@ pub enum CatalogError {
     /// Whether the command was applied is unknown.
     #[error("the catalog did not confirm the command, which may or may not have been applied")]
     OutcomeUnknown,
-    /// The changes after the revision are no longer kept.
+    /// The changes since the requested revision have been discarded.
     #[error("the catalog has compacted its history; the oldest revision to watch from is {}", oldest.0)]
     Compacted {
         /// The first revision from which a watch can start.
@@ -74,7 +74,7 @@ pub enum CatalogError {
     InvalidChange,
     #[error("the catalog refused: {}", refusal_reason(*.0))]
     Refused(Refusal),
-    /// The response does not fit the request.
+    /// The response has the wrong type for the request.
     #[error("unexpected reply from the catalog")]
     UnexpectedResponse,
 }
@@ -93,7 +93,8 @@ impl Diagnostic for CatalogError {
         }
     }
 
-    /// Scripts can tell a change that may have been applied from one that was not.
+    /// Uses a separate exit code for an unknown outcome, so that scripts can detect a change that
+    /// may have been applied.
     fn exit_code(&self) -> ExitCode {
         if *self == CatalogError::OutcomeUnknown {
             ExitCode::Unreachable
@@ -131,7 +132,7 @@ impl CatalogClient {
         let clock = Clock::start();
         let mut tasks = Tasks::new();
         let learned = Arc::<LearnedFacts>::default();
-        let line = ClientConnection::new(
+        let connection = ClientConnection::new(
             members,
             scope,
             credentials,
@@ -139,7 +140,7 @@ impl CatalogClient {
             receiver,
             Arc::clone(&learned),
         );
-        tasks.spawn("catalog client", line.run());
+        tasks.spawn("catalog client", connection.run());
         CatalogClient {
             requests,
             clock,
@@ -154,7 +155,8 @@ impl CatalogClient {
         self.learned.seen_from.subscribe()
     }
 
-    /// Returns the addresses of the members. The client asks for them while this receiver exists.
+    /// Subscribes to the replicas' addresses. The client polls them for as long as the returned
+    /// receiver exists.
     pub fn follow_members(&self) -> watch::Receiver<Vec<String>> {
         self.learned.members.subscribe()
     }
@@ -163,12 +165,12 @@ impl CatalogClient {
     ///
     /// # Errors
     /// See [`CatalogError`].
-    pub async fn members(&self, patience: Duration) -> Result<Vec<Member>, CatalogError> {
+    pub async fn members(&self, time_limit: Duration) -> Result<Vec<Member>, CatalogError> {
         let filter = Filter {
             kind: KeyKind::Member,
             names: Pattern::All,
         };
-        let (items, _) = self.list(&filter, Freshness::Stale, patience).await?;
+        let (items, _) = self.list(&filter, Freshness::Stale, time_limit).await?;
         let member_of = |named: NamedItem| {
             let Value::Member(member) = named.item.value else {
                 return None;
@@ -178,18 +180,18 @@ impl CatalogClient {
         Ok(items.into_iter().filter_map(member_of).collect())
     }
 
-    /// Returns the storage and identity of the replica at `address`.
+    /// Returns the node id and certificate identity of the replica at `address`.
     ///
     /// # Errors
     /// Fails if the replica cannot be reached.
     pub async fn identify_replica(
         address: &str,
         credentials: &Arc<Credentials>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Member, CatalogError> {
         let addresses = vec![address.to_owned()];
         let client = CatalogClient::of_replica(addresses.clone(), Arc::clone(credentials));
-        let status = client.status(patience).await?;
+        let status = client.status(time_limit).await?;
         client.close().await;
         let peer = connection::identity_at(address, credentials).await;
         Ok(Member {
@@ -199,20 +201,20 @@ impl CatalogClient {
         })
     }
 
-    /// Changes the directory.
+    /// Applies a command that modifies the catalog.
     ///
     /// # Errors
     /// See [`CatalogError`]; [`CatalogError::Refused`] if the command was received and not executed.
     pub async fn command(
         &self,
         command: CatalogCommand,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<CommandReply, CatalogError> {
-        let until = self.deadline_after(patience);
+        let deadline = self.deadline_after(time_limit);
         loop {
             let mut session = match self.take_session() {
                 Some(session) => session,
-                None => self.open_session(until).await?,
+                None => self.open_session(deadline).await?,
             };
             session.seq += 1;
             let op = CommandId {
@@ -220,13 +222,14 @@ impl CatalogClient {
                 seq: session.seq,
             };
             let operation = CatalogOperation::Command(Some(op), command.clone());
-            let (response, is_first) = self.request(operation, until).await?;
+            let (response, is_first_attempt) = self.request(operation, deadline).await?;
             let Response::Applied(reply) = response else {
                 return Err(unexpected_response(&response));
             };
             match reply {
-                // The session was dropped for lack of space before this command; another session can execute it.
-                CommandReply::Refused(Refusal::UnknownSession) if is_first => continue,
+                // The catalog evicted the session before this command was first sent, so it is safe
+                // to retry in another session.
+                CommandReply::Refused(Refusal::UnknownSession) if is_first_attempt => continue,
                 CommandReply::Refused(Refusal::UnknownSession) => {
                     return Err(CatalogError::OutcomeUnknown);
                 }
@@ -253,12 +256,12 @@ impl CatalogClient {
         &self,
         key: Key,
         freshness: Freshness,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<(Option<Item>, ItemPage), CatalogError> {
-        let until = self.deadline_after(patience);
-        let mut found = self.fetch_page(Query::Get(key), freshness, until).await?;
-        let item = found.items.pop().map(|named| named.item);
-        Ok((item, found))
+        let deadline = self.deadline_after(time_limit);
+        let mut page = self.fetch_page(Query::Get(key), freshness, deadline).await?;
+        let item = page.items.pop().map(|named| named.item);
+        Ok((item, page))
     }
 
     /// Lists all matching items, page by page, with the revision from which a watch delivers every later change.
@@ -269,29 +272,30 @@ impl CatalogClient {
         &self,
         filter: &Filter,
         freshness: Freshness,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<(Vec<NamedItem>, Revision), CatalogError> {
-        let until = self.deadline_after(patience);
-        let (mut all, mut after, mut first) = (Vec::new(), None, None);
+        let deadline = self.deadline_after(time_limit);
+        let (mut items, mut after, mut first_revision) = (Vec::new(), None, None);
         loop {
             let query = Query::List {
                 filter: filter.clone(),
                 after: after.take(),
                 limit: u32::try_from(PAGE_ITEMS_MAX).unwrap_or(u32::MAX),
             };
-            let found = self.fetch_page(query, freshness, until).await?;
+            let page = self.fetch_page(query, freshness, deadline).await?;
             // A watch from the first page's revision delivers the changes made while later pages were read.
-            let revision = *first.get_or_insert(found.revision);
-            all.extend(found.items);
-            match found.next {
+            let revision = *first_revision.get_or_insert(page.revision);
+            items.extend(page.items);
+            match page.next {
                 Some(next) => after = Some(next),
-                None => return Ok((all, revision)),
+                None => return Ok((items, revision)),
             }
         }
     }
 
-    /// Waits for changes after a revision. Returns them in order and without gaps, with the revision to continue
-    /// from. Returns none if there were none within `patience`, which is at most a minute.
+    /// Waits for changes after the revision `since`. Returns them in order and without gaps, with
+    /// the revision to continue from. The list is empty if nothing changed within `time_limit`,
+    /// which is capped at one minute.
     ///
     /// # Errors
     /// See [`CatalogError`].
@@ -299,15 +303,15 @@ impl CatalogClient {
         &self,
         since: Revision,
         filter: &Filter,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<(Vec<Change>, Revision), CatalogError> {
-        let until = self.deadline_after(patience.min(Duration::from_micros(ASK_WAIT_MAX.0)));
+        let deadline = self.deadline_after(time_limit.min(Duration::from_micros(ASK_WAIT_MAX.0)));
         let operation = CatalogOperation::Watch(since, filter.clone());
-        match self.request_once(operation, until).await {
+        match self.request_once(operation, deadline).await {
             Ok(Response::Changes { changes, revision }) => Ok((changes, revision)),
             Ok(response) => Err(unexpected_response(&response)),
             Err(RequestLost::Sent) => Ok((Vec::new(), since)),
-            Err(RequestLost::NotSent(why)) => Err(CatalogError::Unreachable(why)),
+            Err(RequestLost::NotSent(error)) => Err(CatalogError::Unreachable(error)),
         }
     }
 
@@ -315,10 +319,10 @@ impl CatalogClient {
     ///
     /// # Errors
     /// See [`CatalogError`].
-    pub async fn status(&self, patience: Duration) -> Result<ReplicaStatus, CatalogError> {
+    pub async fn status(&self, time_limit: Duration) -> Result<ReplicaStatus, CatalogError> {
         let operation = CatalogOperation::Query(Query::Status, Freshness::Stale);
         let response = self
-            .request(operation, self.deadline_after(patience))
+            .request(operation, self.deadline_after(time_limit))
             .await?
             .0;
         let Response::Status(status) = response else {
@@ -330,15 +334,16 @@ impl CatalogClient {
     /// Changes the membership.
     ///
     /// # Errors
-    /// See [`CatalogError`]. If the response was lost it is [`CatalogError::OutcomeUnknown`]: check the members.
+    /// See [`CatalogError`]. Returns [`CatalogError::OutcomeUnknown`] if the response was lost; the
+    /// caller should then check the member list.
     pub async fn change_membership(
         &self,
         change: MembershipChange,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<(), CatalogError> {
         let operation = CatalogOperation::ChangeMembership(change);
         let response = self
-            .request(operation, self.deadline_after(patience))
+            .request(operation, self.deadline_after(time_limit))
             .await?
             .0;
         if response == Response::MembershipChanged {
@@ -352,26 +357,26 @@ impl CatalogClient {
     /// time-out.
     pub async fn close(self) {
         drop(self.requests);
-        if let Some(mut line) = Arc::into_inner(self.connection) {
-            timeout(CLOSE_TIMEOUT, line.join()).await.ok();
+        if let Some(mut connection) = Arc::into_inner(self.connection) {
+            timeout(CLOSE_TIMEOUT, connection.join()).await.ok();
         }
     }
 
-    fn deadline_after(&self, patience: Duration) -> Time {
-        self.clock.now() + to_span(patience)
+    fn deadline_after(&self, time_limit: Duration) -> Time {
+        self.clock.now() + to_span(time_limit)
     }
 
-    fn with_sessions<T>(&self, look: impl FnOnce(&mut Vec<Session>) -> T) -> T {
-        look(&mut self.sessions.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_sessions<T>(&self, access: impl FnOnce(&mut Vec<Session>) -> T) -> T {
+        access(&mut self.sessions.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn take_session(&self) -> Option<Session> {
         self.with_sessions(Vec::pop)
     }
 
-    async fn open_session(&self, until: Time) -> Result<Session, CatalogError> {
+    async fn open_session(&self, deadline: Time) -> Result<Session, CatalogError> {
         let operation = CatalogOperation::Command(None, CatalogCommand::OpenSession);
-        let response = self.request(operation, until).await?.0;
+        let response = self.request(operation, deadline).await?.0;
         let Response::Applied(CommandReply::SessionOpened { session: number }) = response else {
             return Err(unexpected_response(&response));
         };
@@ -382,87 +387,87 @@ impl CatalogClient {
         &self,
         query: Query,
         freshness: Freshness,
-        until: Time,
+        deadline: Time,
     ) -> Result<ItemPage, CatalogError> {
         let operation = CatalogOperation::Query(query, freshness);
-        let response = self.request(operation, until).await?.0;
-        let Response::Found(found) = response else {
+        let response = self.request(operation, deadline).await?.0;
+        let Response::Found(page) = response else {
             return Err(unexpected_response(&response));
         };
-        Ok(found)
+        Ok(page)
     }
 
-    /// Repeats a request until there is a response or the deadline has passed. Also returns whether the first try was
-    /// answered.
+    /// Retries a request until there is a response or the deadline has passed. Also returns whether
+    /// the response came on the first attempt.
     fn request(
         &self,
         operation: CatalogOperation,
-        until: Time,
+        deadline: Time,
     ) -> BoxFuture<'_, Result<(Response, bool), CatalogError>> {
         Box::pin(async move {
-            let may_repeat = !matches!(operation, CatalogOperation::ChangeMembership(_));
-            let changes = matches!(
+            let may_retry = !matches!(operation, CatalogOperation::ChangeMembership(_));
+            let is_write = matches!(
                 operation,
                 CatalogOperation::Command(Some(_), _) | CatalogOperation::ChangeMembership(_)
             );
             let mut backoff = Backoff::default();
-            let mut is_first = true;
-            let mut is_open = false;
+            let mut is_first_attempt = true;
+            let mut may_be_applied = false;
             let mut lacks_quorum = false;
             loop {
                 let now = self.clock.now();
                 // Allow three round trips: to connect, to open a session and to run the command.
-                let until = until + Span(3 * allowance(&self.learned).0);
-                let tried = self
-                    .request_once(operation.clone(), until.min(now + TRY_TIMEOUT))
+                let deadline = deadline + Span(3 * allowance(&self.learned).0);
+                let result = self
+                    .request_once(operation.clone(), deadline.min(now + TRY_TIMEOUT))
                     .await;
-                let why = match tried {
+                let error = match result {
                     Ok(Response::Error(
                         RequestError::NotLeader { .. } | RequestError::NoQuorum,
                     )) => CatalogError::NoQuorum,
                     Ok(Response::Error(RequestError::Busy)) => CatalogError::Busy,
                     Ok(Response::Error(RequestError::OutcomeUnknown)) | Err(RequestLost::Sent) => {
-                        is_open |= changes;
+                        may_be_applied |= is_write;
                         CatalogError::NoQuorum
                     }
-                    Ok(response) => return Ok((response, is_first)),
-                    // A replica was reached before, and the deadline came while dialling the next.
+                    Ok(response) => return Ok((response, is_first_attempt)),
+                    // Keep reporting `NoQuorum`: an earlier attempt reached a replica, and this
+                    // attempt only timed out while dialling the next replica.
                     Err(RequestLost::NotSent(_)) if lacks_quorum => CatalogError::NoQuorum,
-                    Err(RequestLost::NotSent(why)) => CatalogError::Unreachable(why),
+                    Err(RequestLost::NotSent(error)) => CatalogError::Unreachable(error),
                 };
-                lacks_quorum = why == CatalogError::NoQuorum;
-                if is_open && !may_repeat {
+                lacks_quorum = error == CatalogError::NoQuorum;
+                if may_be_applied && !may_retry {
                     return Err(CatalogError::OutcomeUnknown);
                 }
                 let pause = backoff.next_wait().min(PAUSE_MAX);
-                if self.clock.now() + to_span(pause) >= until {
-                    return Err(if is_open {
+                if self.clock.now() + to_span(pause) >= deadline {
+                    return Err(if may_be_applied {
                         CatalogError::OutcomeUnknown
                     } else {
-                        why
+                        error
                     });
                 }
-                is_first = false;
+                is_first_attempt = false;
                 sleep(pause).await;
             }
         })
     }
 
-    /// Sends a request once.
     async fn request_once(
         &self,
         operation: CatalogOperation,
         deadline: Time,
     ) -> Result<Response, RequestLost> {
-        let (reply, told) = oneshot::channel();
-        let gone = || RequestLost::NotSent("the client is closed".to_owned());
+        let (reply, reply_receiver) = oneshot::channel();
+        let closed_error = || RequestLost::NotSent("the client is closed".to_owned());
         let request = PendingRequest {
             operation,
             deadline,
             reply,
         };
-        self.requests.send(request).await.map_err(|_| gone())?;
-        told.await.unwrap_or_else(|_| Err(gone()))
+        self.requests.send(request).await.map_err(|_| closed_error())?;
+        reply_receiver.await.unwrap_or_else(|_| Err(closed_error()))
     }
 }
 
@@ -514,11 +519,11 @@ fn refusal_reason(refusal: Refusal) -> String {
     reason.to_owned()
 }
 
-/// Requests waiting to be sent.
+/// Maximum number of requests waiting to be sent.
 const REQUESTS_MAX: usize = 4_096;
-/// The time after which a client switches to another replica.
+/// Time limit for one attempt, after which the client switches to another replica.
 const TRY_TIMEOUT: Span = Span::secs(2);
-/// The time that closing waits for the connection.
+/// How long `close` waits for the connection task to finish.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The longest pause between tries.
+/// Maximum delay between attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(500);

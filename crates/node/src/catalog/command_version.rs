@@ -1,7 +1,8 @@
 //! Raises the catalog's command version once all replicas support the new commands.
 //!
-//! The upgrade is delayed until a project needs these commands, because it excludes replicas of
-//! earlier releases.
+//! The command version determines which commands the catalog accepts. Version 2 adds claims, which
+//! bind a project name to a master's id. Raising the version locks out replicas that run older
+//! releases, so it is delayed until a project is registered.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use tokio::time::{sleep, timeout};
 use super::connection::connect_to;
 use super::{CatalogClient, CatalogError};
 
-/// Runs in the replica that listens at `address`, until the catalog supports claims.
+/// Tries to raise the command version until the catalog supports claims. Runs as a background task
+/// of the replica that listens at `address`.
 pub(crate) async fn raise_when_upgraded(mut address: SocketAddr, credentials: Arc<Credentials>) {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -46,24 +48,24 @@ async fn try_to_raise(
     client: &CatalogClient,
     credentials: &Credentials,
 ) -> Result<Step, CatalogError> {
-    let all = |kind| Filter {
+    let match_all = |kind| Filter {
         kind,
         names: Pattern::All,
     };
     if client
-        .list(&all(KeyKind::Project), Freshness::Stale, TIMEOUT)
+        .list(&match_all(KeyKind::Project), Freshness::Stale, TIMEOUT)
         .await?
         .0
         .is_empty()
     {
         return Ok(Step::NotNeeded);
     }
-    for named in client
-        .list(&all(KeyKind::Member), Freshness::Linearizable, TIMEOUT)
+    for entry in client
+        .list(&match_all(KeyKind::Member), Freshness::Linearizable, TIMEOUT)
         .await?
         .0
     {
-        if let Value::Member(member) = &named.item.value
+        if let Value::Member(member) = &entry.item.value
             && wire_version_of(member, credentials).await <= Some(LAST_VERSION)
         {
             return Ok(Step::NotUpgraded);
@@ -84,7 +86,7 @@ async fn try_to_raise(
     Ok(Step::Raised)
 }
 
-/// Returns the wire version of a replica; none if it does not answer.
+/// Returns a replica's wire protocol version, or `None` if it does not answer.
 pub(super) async fn wire_version_of(member: &Member, credentials: &Credentials) -> Option<u16> {
     for address in super::tunnelled::resolve_member(member, credentials).await {
         if let Ok(Ok((link, (_, frames)))) =

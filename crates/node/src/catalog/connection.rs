@@ -1,8 +1,8 @@
-//! A client's single connection to the catalog. It goes to any replica, or to the leader if the
-//! leader runs an earlier release and a replica redirects the client there.
+//! A client's single connection to the catalog. Any replica can serve the client. If the leader
+//! runs an older release, the replica redirects the client to the leader instead.
 //!
-//! A replica that does not answer in time is replaced by the next. Its pending requests are
-//! returned to their callers, which know whether they may be repeated.
+//! If a replica does not answer in time, the client switches to the next replica. Pending requests
+//! then fail, because only their callers know whether a retry is safe.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -38,7 +38,7 @@ use super::seen_members;
 #[derive(Debug)]
 pub(super) struct PendingRequest {
     pub(super) operation: CatalogOperation,
-    /// The time at which its caller gives up this try.
+    /// When the caller gives up on this attempt.
     pub(super) deadline: Time,
     pub(super) reply: oneshot::Sender<Result<Response, RequestLost>>,
 }
@@ -52,10 +52,10 @@ pub(super) enum RequestLost {
     NotSent(String),
 }
 
-/// What a client's connection has learned. The client's clones share it.
+/// Information that the connection learns from the replica, shared by all clones of the client.
 #[derive(Debug, Default)]
 pub(super) struct LearnedFacts {
-    /// The time that a request needs on the network: to the replica, and from there to a majority.
+    /// Network round-trip time of a request: to the replica, and from there to a majority.
     pub(super) round_trip: watch::Sender<Span>,
     /// The address from which the replica sees this process.
     pub(super) seen_from: watch::Sender<Option<IpAddr>>,
@@ -63,7 +63,7 @@ pub(super) struct LearnedFacts {
     pub(super) members: watch::Sender<Vec<String>>,
 }
 
-/// The replicas to which a client connects, besides a leader to which it is referred.
+/// Which replicas a client may connect to. Redirects to the leader are always followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClientScope {
     /// Every replica that the client discovers.
@@ -95,18 +95,19 @@ impl Default for OpenDials {
     }
 }
 
-/// The addresses of the replicas and the pending requests.
+/// State of the task that owns the connection: replica addresses and pending requests.
 pub(super) struct ClientConnection {
     credentials: Arc<Credentials>,
     clock: Clock,
     requests: mpsc::Receiver<PendingRequest>,
     /// The configured replicas.
     replicas: Vec<String>,
-    /// The replica list stored on a joined host, which is updated when the membership changes.
+    /// The replica list stored on disk if this host has joined a federation. It is updated when the
+    /// membership changes.
     known: Option<KnownReplicas>,
     route: Option<SshRoute>,
     scope: ClientScope,
-    /// The replica that was connected last.
+    /// Index in `replicas` of the most recently connected replica.
     last_replica: usize,
     /// The addresses of the leader; tried once, before any other.
     leader_hint: Vec<String>,
@@ -114,12 +115,12 @@ pub(super) struct ClientConnection {
     unsent: Vec<PendingRequest>,
     sent: BTreeMap<u64, SentRequest>,
     next_request: u64,
-    /// No request that was sent times out before this time.
+    /// Lower bound on the deadlines in `sent`.
     next_timeout: Time,
     dials: OpenDials,
-    /// The time after which the next round of dials begins.
+    /// How long to wait for a round of dials before starting the next round.
     dial_timeout: Duration,
-    /// The time for which the next leader is awaited before other replicas are dialled.
+    /// How long to wait for `leader_hint` to answer before dialling the other replicas.
     leader_timeout: Duration,
     learned: Arc<LearnedFacts>,
     last_error: String,
@@ -134,7 +135,7 @@ struct SentRequest {
 
 /// The reason why a connection ended.
 enum ConnectionClosed {
-    /// The client is gone.
+    /// The client was closed or dropped.
     ClientClosed,
     /// The connection was lost, or the client should switch to another replica.
     ConnectionLost,
@@ -188,19 +189,19 @@ impl ClientConnection {
         let mut backoff = Backoff::default();
         loop {
             match self.connect_any().await {
-                Some((link, (sending, frames))) => {
+                Some((link, (send_stream, frames))) => {
                     (self.dials, self.dial_timeout) = (OpenDials::default(), DIAL_MIN);
-                    let begun = self.clock.now();
-                    let over = self.exchange(&link, sending, frames).await;
+                    let connected_at = self.clock.now();
+                    let close_reason = self.exchange(&link, send_stream, frames).await;
                     self.fail_sent();
                     link.finish(CloseCode::Done).await;
-                    if let ConnectionClosed::ClientClosed = over {
+                    if let ConnectionClosed::ClientClosed = close_reason {
                         return;
                     }
-                    if self.clock.now().since(begun) > STABLE_AFTER {
+                    if self.clock.now().since(connected_at) > STABLE_AFTER {
                         backoff = Backoff::default();
                     }
-                    // The leader is known, so there is no pause.
+                    // Reconnect without delay after a redirect to the leader.
                     if !self.leader_hint.is_empty() {
                         continue;
                     }
@@ -211,21 +212,22 @@ impl ClientConnection {
                     self.add_other_members();
                 }
             }
-            let pause = backoff.next_wait().min(PAUSE_MAX);
-            if self.collect_requests(pause).await.is_none() {
+            let delay = backoff.next_wait().min(PAUSE_MAX);
+            if self.collect_requests(delay).await.is_none() {
                 return;
             }
         }
     }
 
-    /// Collects requests for a while; none if the client was dropped.
-    async fn collect_requests(&mut self, pause: Duration) -> Option<()> {
-        let taken = async {
+    /// Queues incoming requests for the duration of `delay`. Returns `None` if the client was
+    /// dropped.
+    async fn collect_requests(&mut self, delay: Duration) -> Option<()> {
+        let collect = async {
             while let Some(request) = self.requests.recv().await {
                 self.unsent.push(request);
             }
         };
-        let is_closed = timeout(pause, taken).await.is_ok();
+        let is_closed = timeout(delay, collect).await.is_ok();
         self.fail_expired();
         (!is_closed).then_some(())
     }
@@ -237,14 +239,14 @@ impl ClientConnection {
         if !hint.is_empty() {
             let dials = hint.into_iter();
             let dials = dials.map(|address| (self.last_replica, Duration::ZERO, address));
-            if let Some(reached) = self.dial_first(dials.collect(), self.leader_timeout).await {
-                return Some(reached);
+            if let Some(connection) = self.dial_first(dials.collect(), self.leader_timeout).await {
+                return Some(connection);
             }
             self.leader_timeout = (self.leader_timeout * 2).min(DIAL_MAX);
         }
         let mut dials = Vec::new();
-        for turn in 1..=self.replicas.len() {
-            let replica = (self.last_replica + turn) % self.replicas.len();
+        for offset in 1..=self.replicas.len() {
+            let replica = (self.last_replica + offset) % self.replicas.len();
             let addresses = resolve(std::slice::from_ref(&self.replicas[replica])).await;
             if addresses.is_empty() {
                 self.last_error = format!(
@@ -252,11 +254,11 @@ impl ClientConnection {
                     self.replicas[replica]
                 );
             }
-            let pause = STAGGER * u32::try_from(turn - 1).unwrap_or(u32::MAX);
+            let delay = STAGGER * u32::try_from(offset - 1).unwrap_or(u32::MAX);
             dials.extend(
                 addresses
                     .into_iter()
-                    .map(|address| (replica, pause, address)),
+                    .map(|address| (replica, delay, address)),
             );
         }
         let stagger = STAGGER * u32::try_from(self.replicas.len()).unwrap_or(1);
@@ -264,19 +266,19 @@ impl ClientConnection {
     }
 
     /// Dials several addresses, each after its delay. Returns the first connection made within
-    /// `patience`, which may come from an earlier round.
+    /// `time_limit`, which may come from an earlier round.
     async fn dial_first(
         &mut self,
         dials: Vec<(usize, Duration, SocketAddr)>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Option<Dialled> {
-        for (replica, pause, address) in dials {
+        for (replica, delay, address) in dials {
             let (sender, credentials) = (self.dials.sender.clone(), Arc::clone(&self.credentials));
             self.last_error = format!("no answer from {address}");
             self.dials.count += 1;
             self.dials.tasks.spawn("catalog client dial", async move {
-                sleep(pause).await;
-                // The receiver is gone if another address was faster.
+                sleep(delay).await;
+                // Ignore the error, which means that another address answered first.
                 sender
                     .send((replica, connect_to(address, &credentials).await))
                     .await
@@ -285,26 +287,27 @@ impl ClientConnection {
         }
         let first = async {
             while self.dials.count > 0 {
-                let (replica, linked) = self.dials.results.recv().await?;
+                let (replica, connection) = self.dials.results.recv().await?;
                 self.dials.count -= 1;
-                match linked {
-                    Ok(linked) => {
+                match connection {
+                    Ok(connection) => {
                         self.last_replica = replica;
-                        return Some(linked);
+                        return Some(connection);
                     }
-                    Err(why) => self.last_error = why,
+                    Err(error) => self.last_error = error,
                 }
             }
             None
         };
-        timeout(patience, first).await.ok().flatten()
+        timeout(time_limit, first).await.ok().flatten()
     }
 
-    /// Sends requests and passes on responses, until the connection is lost or another replica is better.
+    /// Sends requests and delivers responses until the connection is lost or the client should
+    /// switch to another replica.
     async fn exchange(
         &mut self,
         link: &Link,
-        mut sending: SendStream,
+        mut send_stream: SendStream,
         mut frames: FrameReader,
     ) -> ConnectionClosed {
         self.version = frames.version();
@@ -317,7 +320,7 @@ impl ClientConnection {
             self.send_request(request, &mut bytes);
         }
         loop {
-            if sending.write_all(&bytes).await.is_err() {
+            if send_stream.write_all(&bytes).await.is_err() {
                 return ConnectionClosed::ConnectionLost;
             }
             bytes.clear();
@@ -358,20 +361,21 @@ impl ClientConnection {
         }
     }
 
-    /// Records the observed address and the latency reported by a replica that is `round_trip`
-    /// away.
-    fn learn_addresses(&mut self, told: &Addresses, round_trip: Span) {
-        // A follower asks the leader, which asks a majority.
-        let farther = Span(told.round_trip.0.saturating_mul(2));
+    /// Records what the replica reports: this process's address as the replica sees it, and the
+    /// latency between replicas. `round_trip` is the round-trip time to the replica itself.
+    fn learn_addresses(&mut self, addresses: &Addresses, round_trip: Span) {
+        // Count two round trips between replicas: from follower to leader, and from leader to a
+        // majority.
+        let quorum_latency = Span(addresses.round_trip.0.saturating_mul(2));
         self.learned
             .round_trip
-            .send_replace(round_trip + farther.min(ROUND_TRIP_MAX));
+            .send_replace(round_trip + quorum_latency.min(ROUND_TRIP_MAX));
         self.learned
             .seen_from
-            .send_replace(told.seen_from.parse().ok());
+            .send_replace(addresses.seen_from.parse().ok());
     }
 
-    /// Asks for the members, if this client follows them.
+    /// Requests the member list if this client tracks it.
     fn ask_for_members(&self, bytes: &mut Vec<u8>) {
         let is_daemon = matches!(self.credentials.peer().role, Role::Master | Role::Foreman);
         if is_daemon || self.known.is_some() || self.learned.members.receiver_count() > 0 {
@@ -397,12 +401,12 @@ impl ClientConnection {
         let Response::Found(page) = response else {
             return;
         };
-        // A joining replica knows no members yet.
+        // Ignore an empty list, which comes from a replica that is still joining.
         if page.items.is_empty() {
             return;
         }
-        let addresses = page.items.into_iter().flat_map(|named| {
-            if let Value::Member(member) = named.item.value {
+        let addresses = page.items.into_iter().flat_map(|entry| {
+            if let Value::Member(member) = entry.item.value {
                 member.addresses
             } else {
                 Vec::new()
@@ -419,7 +423,7 @@ impl ClientConnection {
         self.add_replicas(known.unwrap_or(members));
     }
 
-    /// Adds the replicas of which other clients of this process or host have learned.
+    /// Adds the replicas that other clients in this process or on this host have discovered.
     fn add_other_members(&mut self) {
         let remembered = self.known.iter().flat_map(KnownReplicas::list);
         let learned = seen_members::beside(self.credentials.federation(), &self.replicas);
@@ -443,7 +447,8 @@ impl ClientConnection {
             reply,
         } = request;
         if self.version <= LAST_VERSION && needs_upgrade(&operation) {
-            // An older replica would close the connection on this operation.
+            // Refuse the operation locally, because an older replica would close the connection on
+            // receiving it.
             let refused = CommandReply::Refused(Refusal::NeedsUpgrade);
             reply.send(Ok(Response::Applied(refused))).ok();
             return;
@@ -466,20 +471,21 @@ impl ClientConnection {
         self.sent.insert(request, SentRequest { deadline, reply });
     }
 
-    /// Passes on a response. Returns false if the client should switch to another replica: this one is not the
-    /// leader, or has no quorum.
+    /// Delivers a response to its caller. Returns `false` if the client should switch replicas
+    /// because the current replica is not the leader or has no quorum.
     fn handle_response(&mut self, request: u64, mut response: Response) -> bool {
         if request == MEMBERS_REQUEST {
             self.learn_members(response);
             return true;
         }
-        // A replica writes its own entry back, so it must see the entries unchanged.
+        // Add SSH tunnel addresses to the returned entries. Skip this in a replica, which writes
+        // its own entry back and must therefore see it unchanged.
         if let Some(route) = &self.route
             && self.credentials.peer().role != Role::Catalog
         {
             super::tunnelled::add_destinations(route, &mut response);
         }
-        let is_useless = match &response {
+        let should_switch = match &response {
             Response::Error(RequestError::NotLeader { hint }) => {
                 self.leader_hint = hint
                     .as_ref()
@@ -494,17 +500,17 @@ impl ClientConnection {
             | Response::Status(_)
             | Response::MembershipChanged => false,
         };
-        if let Some(open) = self.sent.remove(&request) {
-            // The caller may have stopped waiting.
-            open.reply.send(Ok(response)).ok();
+        if let Some(pending) = self.sent.remove(&request) {
+            // Ignore the error, because the caller may have stopped waiting.
+            pending.reply.send(Ok(response)).ok();
         }
-        !is_useless
+        !should_switch
     }
 
     /// Cancels the requests whose callers are gone.
     fn cancel_abandoned(&mut self, bytes: &mut Vec<u8>) {
-        let gone = self.sent.iter().filter(|(_, open)| open.reply.is_closed());
-        for request in gone.map(|(request, _)| *request).collect::<Vec<_>>() {
+        let abandoned = self.sent.iter().filter(|(_, pending)| pending.reply.is_closed());
+        for request in abandoned.map(|(request, _)| *request).collect::<Vec<_>>() {
             self.sent.remove(&request);
             Frame::from(CatalogCancel { id: request }).encode(bytes);
         }
@@ -513,7 +519,7 @@ impl ClientConnection {
     /// Returns whether a request has timed out, and sets the time of the next check.
     fn has_timed_out(&mut self, bytes: &mut Vec<u8>) -> bool {
         self.cancel_abandoned(bytes);
-        let Some(first) = self.sent.values().map(|open| open.deadline).min() else {
+        let Some(first) = self.sent.values().map(|pending| pending.deadline).min() else {
             return false;
         };
         self.next_timeout = first;
@@ -522,20 +528,20 @@ impl ClientConnection {
 
     /// Fails the requests that were sent on a lost connection.
     fn fail_sent(&mut self) {
-        for (_, open) in std::mem::take(&mut self.sent) {
-            open.reply.send(Err(RequestLost::Sent)).ok();
+        for (_, pending) in std::mem::take(&mut self.sent) {
+            pending.reply.send(Err(RequestLost::Sent)).ok();
         }
     }
 
     /// Fails the requests that were not sent before their deadline.
     fn fail_expired(&mut self) {
         let now = self.clock.now();
-        let (late, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.unsent)
+        let (expired, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.unsent)
             .into_iter()
             .partition(|request| request.deadline <= now);
         self.unsent = waiting;
         self.unsent.retain(|request| !request.reply.is_closed());
-        for request in late {
+        for request in expired {
             request
                 .reply
                 .send(Err(RequestLost::NotSent(self.last_error.clone())))
@@ -549,15 +555,15 @@ pub(super) async fn connect_to(
     credentials: &Credentials,
 ) -> Result<(Link, (SendStream, FrameReader)), String> {
     let dialled = dial(address, credentials, LinkKind::Control, &[Role::Catalog]);
-    let link = dialled.await.map_err(|why| why.to_string())?;
+    let link = dialled.await.map_err(|error| error.to_string())?;
     let streams = exchange_hello(&link, LinkSide::Dialer).await;
-    let streams = streams.map_err(|why| why.to_string())?;
+    let streams = streams.map_err(|error| error.to_string())?;
     Ok((link, streams))
 }
 
-/// Returns the identity at `address`, by its certificate.
+/// Returns the certificate identity of the replica at `address`.
 pub(super) async fn identity_at(address: &str, credentials: &Credentials) -> Result<Peer, String> {
-    let mut why = format!("{address} is not a valid address (HOST:PORT)");
+    let mut last_error = format!("{address} is not a valid address (HOST:PORT)");
     for address in resolve(&[address.to_owned()]).await {
         match connect_to(address, credentials).await {
             Ok((link, _)) => {
@@ -565,13 +571,13 @@ pub(super) async fn identity_at(address: &str, credentials: &Credentials) -> Res
                 link.finish(CloseCode::Done).await;
                 return Ok(peer);
             }
-            Err(error) => why = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(why)
+    Err(last_error)
 }
 
-/// Whether replicas of wire version 8 cannot decode an operation.
+/// Returns whether `operation` is too new for replicas that use wire version 8.
 fn needs_upgrade(operation: &CatalogOperation) -> bool {
     if let CatalogOperation::Query(Query::Get(key), _) = operation {
         return matches!(key.kind, KeyKind::Claim | KeyKind::Primary);
@@ -582,15 +588,15 @@ fn needs_upgrade(operation: &CatalogOperation) -> bool {
     matches!(operation, CatalogOperation::Command(_, command) if command.version() > 1)
 }
 
-/// Returns the extra time that each try gets for network latency.
+/// Returns the extra time that each attempt gets for network latency.
 pub(super) fn allowance(learned: &LearnedFacts) -> Span {
     let round_trip = (*learned.round_trip.borrow()).min(ROUND_TRIP_MAX);
     Span(round_trip.0 * 3 / 2)
 }
 
-/// Converts a duration for state machines.
-pub(super) fn to_span(patience: Duration) -> Span {
-    Span(u64::try_from(patience.as_micros()).unwrap_or(u64::MAX))
+/// Converts a `Duration` to a `Span`, saturating on overflow.
+pub(super) fn to_span(duration: Duration) -> Span {
+    Span(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }
 
 /// The request number used to list the members. Callers' requests are numbered from 1.
@@ -600,19 +606,22 @@ const MEMBERS_TIMEOUT: Span = Span::secs(8);
 const MEMBERS_MAX: u32 = 32;
 /// The largest round-trip time to which timeouts adapt.
 const ROUND_TRIP_MAX: Span = Span::secs(4);
-/// The time until the second round of dials. QUIC repeats a lost first packet only after a second, and clients of a replica that
-/// has just started would wait that long.
+/// Initial timeout for a round of dials. It is short because QUIC resends a lost first packet only
+/// after one second, which would delay the clients of a replica that has just started.
 const DIAL_MIN: Duration = Duration::from_millis(300);
-/// The longest time between two rounds.
+/// Maximum timeout for a round of dials.
 const DIAL_MAX: Duration = Duration::from_secs(3);
-/// The pause before the next replica is dialled in parallel: several round trips within a site.
+/// Delay before the next replica is dialled in parallel. It covers several round trips within a
+/// site.
 const STAGGER: Duration = Duration::from_millis(50);
-/// The longest pause between rounds: a replica that is back should be found within two seconds.
+/// Maximum delay between rounds of dials, chosen so that a restarted replica is found within two
+/// seconds.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A connection that lasted this long resets the back-off.
 const STABLE_AFTER: Span = Span::secs(5);
-/// The time in which a replica's own answer to a timeout may still arrive.
+/// Grace period after a request's deadline, in which the replica's own timeout response may still
+/// arrive.
 const TIMEOUT_SLACK: Span = Span::millis(125);
 
-/// The most bytes of requests written at once.
+/// Requests are batched into one write until they reach this size.
 const BURST_BYTES: usize = 64 << 10;

@@ -1,4 +1,5 @@
-//! Looks up a project in the catalog: its addresses, its id, and the record of its primary.
+//! Looks up a project in the catalog: its master's addresses, its id, and the primary record, which
+//! says which master is the primary and which is its standby.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use muster_standby::Recorded;
 use super::addresses::resolve;
 use super::{CatalogClient, CatalogError};
 
-/// Returns the addresses of a project's master; none if the name is not registered.
+/// Returns the addresses of a project's master. The list is empty if the name is not registered.
 ///
 /// # Errors
 /// Fails if the catalog does not answer.
@@ -30,7 +31,8 @@ pub async fn find_project(
     Ok(resolve(&project.addresses).await)
 }
 
-/// Returns the id of the project that has a name; none if the catalog does not say.
+/// Returns the id of the master that has claimed the name `project`, or `None` if the name is
+/// unclaimed or the lookup fails.
 pub async fn find_id(client: &CatalogClient, project: &str, timeout: Duration) -> Option<MasterId> {
     let key = Key {
         kind: KeyKind::Claim,
@@ -46,7 +48,8 @@ pub async fn find_id(client: &CatalogClient, project: &str, timeout: Duration) -
     Some(claim.master)
 }
 
-/// Returns whether a project of this name has a standby in sync, even if its name is free; false if the catalog does not say.
+/// Returns whether `project` has a standby that is in sync, even if the name is not currently
+/// registered. Returns `false` if the lookup fails.
 pub async fn has_standby(client: &CatalogClient, project: &str, timeout: Duration) -> bool {
     let filter = Filter {
         kind: KeyKind::Primary,
@@ -56,18 +59,18 @@ pub async fn has_standby(client: &CatalogClient, project: &str, timeout: Duratio
         .list(&filter, Freshness::Linearizable, timeout)
         .await
         .unwrap_or_default();
-    items.iter().any(|named| {
-        let Value::Primary(record) = &named.item.value else {
+    items.iter().any(|entry| {
+        let Value::Primary(record) = &entry.item.value else {
             return false;
         };
         record.project == project && record.standby.is_some()
     })
 }
 
-/// Returns the record of a master's primary.
+/// Returns the primary record for `master`, with its version.
 ///
 /// # Errors
-/// Fails if the catalog does not answer, or is of an earlier release.
+/// Fails if the catalog does not answer or runs an older release.
 pub async fn find_primary(
     client: &CatalogClient,
     master: MasterId,

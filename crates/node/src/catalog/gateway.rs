@@ -1,10 +1,10 @@
-//! A read-only, unauthenticated HTTP gateway that lists projects for `curl` and for the status
-//! tools of the Work Queue family.
+//! A read-only, unauthenticated HTTP gateway that lists projects for `curl` and for Work Queue's
+//! status tools, such as `work_queue_status`.
 //!
-//! `/query.json` lists projects, foremen and replicas with the family's field names;
-//! `/query/FILTER` lists the entries for which an expression in base64 is true; `/query.text` is
-//! the format of older tools. The data are the local state of this replica, which may be slightly
-//! stale.
+//! `/query.json` lists projects, foremen and replicas using Work Queue's field names.
+//! `/query/FILTER` lists the entries that match a base64-encoded expression. `/query.text` serves
+//! the format that older tools expect. The data come from this replica's local state and may be
+//! slightly stale.
 
 mod expression;
 
@@ -53,7 +53,6 @@ pub async fn open_gateway(address: SocketAddr) -> io::Result<Gateway> {
 }
 
 impl Gateway {
-    /// Returns the gateway's listening address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -61,18 +60,19 @@ impl Gateway {
     /// Serves requests until it is dropped, with data from the replica behind `local_requests`.
     pub async fn serve(self, local_requests: mpsc::Sender<LocalReplicaRequest>) {
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        let mut visits = Tasks::new();
+        let mut connections = Tasks::new();
         loop {
             let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
                 return;
             };
             let Ok((stream, _)) = self.listener.accept().await else {
-                // Perhaps too many files are open; the next connection may succeed.
+                // Wait and retry, because the error may be temporary, for example too many open
+                // files.
                 tokio::time::sleep(ACCEPT_RETRY).await;
                 continue;
             };
             let local_requests = local_requests.clone();
-            visits.spawn("gateway visit", async move {
+            connections.spawn("gateway visit", async move {
                 let service = service_fn(|request| respond(request, local_requests.clone()));
                 let connection = hyper::server::conn::http1::Builder::new()
                     .keep_alive(false)
@@ -90,51 +90,51 @@ async fn respond(
     request: Request<Incoming>,
     local_requests: mpsc::Sender<LocalReplicaRequest>,
 ) -> Result<HttpResponse<Full<Bytes>>, Infallible> {
-    let (status, kind, text) = if matches!(*request.method(), Method::GET | Method::HEAD) {
+    let (status, content_type, text) = if matches!(*request.method(), Method::GET | Method::HEAD) {
         read(request.uri().path(), &local_requests).await
     } else {
-        let why = "this server is read-only\n".to_owned();
-        (StatusCode::METHOD_NOT_ALLOWED, TEXT, why)
+        let message = "this server is read-only\n".to_owned();
+        (StatusCode::METHOD_NOT_ALLOWED, TEXT, message)
     };
     let response = HttpResponse::builder()
         .status(status)
-        .header("content-type", kind)
+        .header("content-type", content_type)
         .header("cache-control", "no-store")
         .header("x-content-type-options", "nosniff")
         .body(Full::from(text));
     Ok(response.expect("the headers are valid"))
 }
 
-/// Returns the status, the type and the text of the resource at `path`.
+/// Returns the status, content type and body for `path`.
 async fn read(
     path: &str,
     local_requests: &mpsc::Sender<LocalReplicaRequest>,
 ) -> (StatusCode, &'static str, String) {
     let mut filter = None;
-    let (kind, format): (_, fn(&[Record]) -> String) = match path {
+    let (content_type, format): (_, fn(&[Record]) -> String) = match path {
         "/" => (TEXT, format_page),
         "/query.text" | "/query.text/" => (TEXT, format_text),
         "/query.json" | "/query.json/" => (JSON, format_json),
         _ => {
             let Some(encoded) = path.strip_prefix("/query/") else {
-                let why = "not found; try /query.json\n".to_owned();
-                return (StatusCode::NOT_FOUND, TEXT, why);
+                let message = "not found; try /query.json\n".to_owned();
+                return (StatusCode::NOT_FOUND, TEXT, message);
             };
             match decode_filter(encoded) {
                 Ok(expression) => filter = Some(expression),
-                Err(why) => return (StatusCode::BAD_REQUEST, TEXT, why + "\n"),
+                Err(message) => return (StatusCode::BAD_REQUEST, TEXT, message + "\n"),
             }
             (JSON, format_json)
         }
     };
     let Some(mut records) = list_records(local_requests).await else {
-        let why = "the catalog does not answer\n".to_owned();
-        return (StatusCode::SERVICE_UNAVAILABLE, TEXT, why);
+        let message = "the catalog does not answer\n".to_owned();
+        return (StatusCode::SERVICE_UNAVAILABLE, TEXT, message);
     };
     if let Some(filter) = filter {
         records.retain(|record| filter.is_true_for(record));
     }
-    (StatusCode::OK, kind, format(&records))
+    (StatusCode::OK, content_type, format(&records))
 }
 
 fn decode_filter(encoded: &str) -> Result<Expression, String> {
@@ -176,16 +176,16 @@ fn format_value(value: &serde_json::Value) -> String {
 
 type Record = serde_json::Map<String, serde_json::Value>;
 
-/// Returns all listed items as known to this replica.
+/// Returns a record for every project, foreman and replica that this replica knows.
 async fn list_records(local_requests: &mpsc::Sender<LocalReplicaRequest>) -> Option<Vec<Record>> {
     let mut records = Vec::new();
     for kind in [KeyKind::Project, KeyKind::Foreman, KeyKind::Member] {
         let mut after = None;
         loop {
-            let found = fetch_page(local_requests, kind, after.take()).await?;
-            let age = found.age;
-            records.extend(found.items.iter().map(|named| make_record(named, age)));
-            match found.next {
+            let page = fetch_page(local_requests, kind, after.take()).await?;
+            let age = page.age;
+            records.extend(page.items.iter().map(|entry| make_record(entry, age)));
+            match page.next {
                 Some(next) => after = Some(next),
                 None => break,
             }
@@ -207,28 +207,28 @@ async fn fetch_page(
         after,
         limit: u32::try_from(PAGE_ITEMS_MAX).unwrap_or(u32::MAX),
     };
-    let (response, answered) = oneshot::channel();
+    let (response, response_receiver) = oneshot::channel();
     let local = LocalReplicaRequest {
         timeout: Span::secs(5),
         operation: CatalogOperation::Query(query, Freshness::Stale),
         response,
     };
     local_requests.send(local).await.ok()?;
-    if let Response::Found(found) = answered.await.ok()? {
-        Some(found)
+    if let Response::Found(page) = response_receiver.await.ok()? {
+        Some(page)
     } else {
         None
     }
 }
 
-/// Makes a record with the family's field names.
-fn make_record(named: &NamedItem, age: Span) -> Record {
+/// Converts a catalog entry to a record with Work Queue's field names.
+fn make_record(entry: &NamedItem, age: Span) -> Record {
     use serde_json::json;
-    let owner = &named.item.owner;
-    let value = match &named.item.value {
+    let owner = &entry.item.owner;
+    let value = match &entry.item.value {
         Value::Project(project) => json!({
             "type": "wq_master",
-            "project": named.key.name,
+            "project": entry.key.name,
             "name": host_of(&project.addresses),
             "port": port_of(&project.addresses),
             "addresses": project.addresses,
@@ -238,24 +238,24 @@ fn make_record(named: &NamedItem, age: Span) -> Record {
             "tasks_running": project.running,
             "tasks_complete": project.done,
             "tasks_total_dispatched": project.running + project.done,
-            // The family counts workers; single-core slots are the closest value.
+            // Work Queue counts workers. The number of single-core slots is the closest equivalent.
             "workers": project.slots,
             "workers_wanted": project.wanted,
             "capacity": project.capacity,
             "epoch": project.epoch.0,
         }),
-        Value::Foreman(place) | Value::Site(place) => json!({
+        Value::Foreman(registration) | Value::Site(registration) => json!({
             "type": "wq_foreman",
-            "name": host_of(&place.addresses),
-            "foreman": named.key.name,
+            "name": host_of(&registration.addresses),
+            "foreman": entry.key.name,
             "site": owner.site,
-            "port": port_of(&place.addresses),
-            "addresses": place.addresses,
+            "port": port_of(&registration.addresses),
+            "addresses": registration.addresses,
             "owner": owner.to_string(),
-            "version": place.version,
-            "workers": place.workers,
-            "cores": place.cores / 1_000,
-            "projects": place.projects,
+            "version": registration.version,
+            "workers": registration.workers,
+            "cores": registration.cores / 1_000,
+            "projects": registration.projects,
         }),
         Value::Member(member) => json!({
             "type": "catalog",
@@ -291,11 +291,10 @@ fn port_of(addresses: &[String]) -> Option<u16> {
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
-/// Concurrent connections.
+/// Maximum number of concurrent connections.
 const CONNECTIONS_MAX: usize = 64;
-/// The size limit of a request with its headers.
+/// Maximum size of a request, including its headers.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-/// The time limit of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after a connection could not be accepted.
+/// Delay after a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);

@@ -1,8 +1,8 @@
-//! A replica's links: to other replicas, in both directions, and from clients.
+//! A replica's network links: to and from other replicas, and from clients.
 //!
-//! If two replicas have dialled each other, one link stays: the one dialled by the replica with the
-//! lower number. If the other link is much younger, it replaces the older one, which its dialer
-//! must have lost.
+//! If two replicas dial each other at the same time, they keep the link dialled by the replica with
+//! the lower node id. A link that arrives much later always replaces the existing link, because the
+//! peer would only dial again after losing it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -27,11 +27,11 @@ use quinn::SendStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// The number of a client's link, unique in this process.
+/// Identifies a client's link within this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClientId(u64);
 
-/// The number of a link to a replica, unique in this process.
+/// Identifies a link to a replica within this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReplicaLinkId(u64);
 
@@ -39,18 +39,15 @@ pub(super) struct ReplicaLinkId(u64);
 pub(super) enum CatalogLinkEvent {
     /// A link to a replica is up.
     ReplicaLinked(Box<ReplicaLink>),
-    /// A replica has sent a message.
     RaftMessage {
         node: NodeId,
         link: ReplicaLinkId,
         message: Message,
     },
-    /// A link to a replica is lost.
     ReplicaLinkLost {
         node: NodeId,
         link: ReplicaLinkId,
     },
-    /// A replica could not be dialled.
     DialFailed {
         node: NodeId,
     },
@@ -93,7 +90,7 @@ pub(super) struct LinkContext {
     pub(super) own_id: NodeId,
 }
 
-/// The result of a new link.
+/// The result of `ReplicaLinks::insert`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InsertResult {
     /// There was no link to this replica.
@@ -104,7 +101,7 @@ pub(super) enum InsertResult {
     Rejected,
 }
 
-/// The links to other replicas, and the dials of missing ones.
+/// The links to other replicas, and the dial state of the replicas that are not connected.
 #[derive(Debug)]
 pub(super) struct ReplicaLinks {
     context: LinkContext,
@@ -120,7 +117,7 @@ struct ActiveLink {
     since: Time,
 }
 
-/// The repeated dials of a replica that is not linked.
+/// Retry state for dialling a replica that is not connected.
 #[derive(Debug)]
 struct Dial {
     at: Time,
@@ -148,17 +145,17 @@ impl ReplicaLinks {
     /// Dials the members that are not linked, each with back-off.
     pub(super) fn dial_missing(&mut self, now: Time, catalog: &CatalogReplica) {
         let membership = catalog.membership();
-        let wanted = [
+        let members = [
             &membership.voters,
             &membership.outgoing,
             &membership.learners,
         ];
-        let wanted = || wanted.into_iter().flatten();
+        let members = || members.into_iter().flatten();
         let is_missing =
             |node: &NodeId| *node != self.context.own_id && !self.links.contains_key(node);
         self.dials
-            .retain(|node, dial| dial.is_busy || is_missing(node) && wanted().any(|w| w == node));
-        for node in wanted().filter(|node| is_missing(node)) {
+            .retain(|node, dial| dial.is_busy || is_missing(node) && members().any(|w| w == node));
+        for node in members().filter(|node| is_missing(node)) {
             let dial = self.dials.entry(*node).or_insert_with(|| Dial {
                 at: now,
                 backoff: Backoff::default(),
@@ -185,39 +182,40 @@ impl ReplicaLinks {
     }
 
     /// Adds a link, unless the existing one is preferred.
-    pub(super) fn insert(&mut self, now: Time, link_in: ReplicaLink) -> InsertResult {
-        let node = link_in.node;
-        if link_in.is_dialled {
+    pub(super) fn insert(&mut self, now: Time, new_link: ReplicaLink) -> InsertResult {
+        let node = new_link.node;
+        if new_link.is_dialled {
             self.dials.remove(&node);
         }
         let is_preferred =
-            |link_in: &ReplicaLink| link_in.is_dialled == (self.context.own_id < node);
-        let older = self.links.get(&node);
-        if let Some(older) = older
-            && is_preferred(&older.link)
-            && !is_preferred(&link_in)
-            && now.since(older.since) < CROSSED_DIALS_WITHIN
+            |new_link: &ReplicaLink| new_link.is_dialled == (self.context.own_id < node);
+        let existing = self.links.get(&node);
+        if let Some(existing) = existing
+            && is_preferred(&existing.link)
+            && !is_preferred(&new_link)
+            && now.since(existing.since) < CROSSED_DIALS_WITHIN
         {
-            link_in.link.close(CloseCode::Superseded);
+            new_link.link.close(CloseCode::Superseded);
             return InsertResult::Rejected;
         }
         let since = now;
         match self.links.insert(
             node,
             ActiveLink {
-                link: link_in,
+                link: new_link,
                 since,
             },
         ) {
-            Some(older) => {
-                older.link.link.close(CloseCode::Superseded);
+            Some(existing) => {
+                existing.link.link.close(CloseCode::Superseded);
                 InsertResult::Replaced
             }
             None => InsertResult::New,
         }
     }
 
-    /// Returns the properties of all links, for the state machine.
+    /// Returns one state machine input per link, with its round-trip time and whether the peer
+    /// accepts forwarded requests.
     pub(super) fn measure(&self) -> Vec<ReplicaInput> {
         let measure =
             |(node, ActiveLink { link, .. }): (&NodeId, &ActiveLink)| ReplicaInput::LinkMeasured {
@@ -230,27 +228,28 @@ impl ReplicaLinks {
 
     /// Returns whether this is the current link to a replica.
     pub(super) fn is_current(&self, node: NodeId, link: ReplicaLinkId) -> bool {
-        let linked = self.links.get(&node);
-        linked.is_some_and(|linked| linked.link.number == link)
+        let active = self.links.get(&node);
+        active.is_some_and(|active| active.link.number == link)
     }
 
-    /// Removes a link; false if it was not the current one.
+    /// Removes a link. Returns `false` if it was not the current link to `node`.
     pub(super) fn remove(&mut self, node: NodeId, link: ReplicaLinkId) -> bool {
         self.is_current(node, link) && self.links.remove(&node).is_some()
     }
 
-    /// Closes a link. A link event reports its end.
+    /// Closes the link to `node`. A `ReplicaLinkLost` event follows.
     pub(super) fn close_link(&self, node: NodeId, code: CloseCode) {
-        if let Some(linked) = self.links.get(&node) {
-            linked.link.link.close(code);
+        if let Some(active) = self.links.get(&node) {
+            active.link.link.close(code);
         }
     }
 
-    /// Queues a frame. Frames to a replica without a link are dropped; Raft repeats them.
+    /// Queues a frame. If there is no link to `node`, drops the frame and relies on Raft to resend
+    /// it.
     pub(super) fn send(&mut self, node: NodeId, frame: &Frame) {
-        if let Some(linked) = self.links.get(&node) {
-            if linked.link.outbox.push(frame).is_err() {
-                linked.link.link.close(CloseCode::Slow);
+        if let Some(active) = self.links.get(&node) {
+            if active.link.outbox.push(frame).is_err() {
+                active.link.link.close(CloseCode::Slow);
             }
             self.links_to_flush.insert(node);
         }
@@ -259,30 +258,30 @@ impl ReplicaLinks {
     /// Wakes the writers of all links with new frames.
     pub(super) fn flush(&mut self) {
         for node in std::mem::take(&mut self.links_to_flush) {
-            if let Some(linked) = self.links.get(&node) {
-                linked.link.outbox.flush();
+            if let Some(active) = self.links.get(&node) {
+                active.link.outbox.flush();
             }
         }
     }
 
     pub(super) fn close_all(&mut self) {
-        for linked in self.links.values() {
-            linked.link.outbox.close(CloseCode::Leaving);
+        for active in self.links.values() {
+            active.link.outbox.close(CloseCode::Leaving);
         }
     }
 }
 
-/// Dials a replica at each of its addresses, and serves the link until its end.
+/// Tries each of a replica's addresses, and serves the first working link until it closes.
 async fn dial_replica(context: LinkContext, member: Member, backoff: Backoff) {
     let node = member.node;
-    let mut reached = None;
+    let mut connection = None;
     for address in super::tunnelled::resolve_member(&member, &context.credentials).await {
         let roles = [Role::Catalog];
         let dialled = backoff.dial(address, &context.credentials, LinkKind::Control, &roles);
         match dialled.await {
             Ok(link) if *link.peer() == member.peer => {
                 if let Some(streams) = exchange_replica_hello(&context, &link, node).await {
-                    reached = Some((link, streams));
+                    connection = Some((link, streams));
                     break;
                 }
                 link.close(CloseCode::Done);
@@ -291,16 +290,16 @@ async fn dial_replica(context: LinkContext, member: Member, backoff: Backoff) {
                 tracing::warn!(%address, peer = %link.peer(), wanted = %member.peer, "another replica replied at this address");
                 link.close(CloseCode::Done);
             }
-            Err(why) => tracing::debug!(%address, %why, "a replica cannot be reached"),
+            Err(error) => tracing::debug!(%address, why = %error, "a replica cannot be reached"),
         }
     }
-    match reached {
-        Some((link, (sending, frames))) => {
+    match connection {
+        Some((link, (send_stream, frames))) => {
             context
-                .run_replica_link(node, link, sending, frames, true)
+                .run_replica_link(node, link, send_stream, frames, true)
                 .await;
         }
-        // The receiver is gone if the replica has stopped.
+        // Ignore a send error, which means that this replica has stopped.
         None => drop(
             context
                 .events
@@ -310,27 +309,27 @@ async fn dial_replica(context: LinkContext, member: Member, backoff: Backoff) {
     }
 }
 
-/// Exchanges the first frames as dialer.
+/// Performs the dialer's side of the handshake.
 async fn exchange_replica_hello(
     context: &LinkContext,
     link: &Link,
     node: NodeId,
 ) -> Option<(SendStream, FrameReader)> {
-    let greeted = async {
-        let (mut sending, mut frames) = exchange_hello(link, LinkSide::Dialer).await.ok()?;
-        send_hello(&mut sending, context.own_id, node).await?;
+    let handshake = async {
+        let (mut send_stream, mut frames) = exchange_hello(link, LinkSide::Dialer).await.ok()?;
+        send_hello(&mut send_stream, context.own_id, node).await?;
         match frames.next(Role::Catalog).await {
-            Ok(Frame::ReplicaHello(replica)) if replica.from == node => Some((sending, frames)),
+            Ok(Frame::ReplicaHello(replica)) if replica.from == node => Some((send_stream, frames)),
             Ok(_) | Err(_) => None,
         }
     };
-    timeout(HELLO_TIMEOUT, greeted).await.ok().flatten()
+    timeout(HELLO_TIMEOUT, handshake).await.ok().flatten()
 }
 
-async fn send_hello(sending: &mut SendStream, from: NodeId, to: NodeId) -> Option<()> {
+async fn send_hello(send_stream: &mut SendStream, from: NodeId, to: NodeId) -> Option<()> {
     let mut bytes = Vec::new();
     Frame::from(ReplicaHello { from, to }).encode(&mut bytes);
-    sending.write_all(&bytes).await.ok()
+    send_stream.write_all(&bytes).await.ok()
 }
 
 /// Accepts replicas and clients until the replica stops.
@@ -346,9 +345,9 @@ pub(super) async fn accept_links(context: LinkContext, mut listener: Listener) {
 }
 
 impl LinkContext {
-    /// Handles an incoming link. The first frame tells replicas from clients.
+    /// Handles an incoming link. The first frame shows whether the peer is a replica or a client.
     async fn handle_incoming(self, link: Link) {
-        let Ok((mut sending, mut frames)) = exchange_hello(&link, LinkSide::Listener).await else {
+        let Ok((mut send_stream, mut frames)) = exchange_hello(&link, LinkSide::Listener).await else {
             return;
         };
         let role = link.peer().role;
@@ -357,36 +356,37 @@ impl LinkContext {
             return;
         };
         if let Frame::ReplicaHello(replica) = first {
-            let said = send_hello(&mut sending, self.own_id, replica.from).await;
-            // If `to` differs, the dialer expects an earlier replica whose disk was lost.
-            if said.is_some() && replica.to == self.own_id {
-                self.run_replica_link(replica.from, link, sending, frames, false)
+            let hello_result = send_hello(&mut send_stream, self.own_id, replica.from).await;
+            // Reject the link if `to` is not this node's id: the dialer then expects a previous
+            // replica at this address whose disk was lost.
+            if hello_result.is_some() && replica.to == self.own_id {
+                self.run_replica_link(replica.from, link, send_stream, frames, false)
                     .await;
             } else {
                 timeout(CLOSE_TIMEOUT, link.closed()).await.ok();
             }
         } else {
-            self.run_client_link(link, sending, frames, first).await;
+            self.run_client_link(link, send_stream, frames, first).await;
         }
     }
 
-    /// Serves the link to a replica until its end.
+    /// Serves a link to a replica until it closes.
     async fn run_replica_link(
         self,
         node: NodeId,
         link: Link,
-        sending: SendStream,
+        send_stream: SendStream,
         mut frames: FrameReader,
         is_dialled: bool,
     ) {
         let number = ReplicaLinkId(next_link_number());
         let outbox = Arc::new(LinkOutbox::new(frames.version()));
         let mut tasks = Tasks::new();
-        let (writer, writing) = (Arc::clone(&outbox), link.clone());
+        let (writer, writer_link) = (Arc::clone(&outbox), link.clone());
         tasks.spawn("catalog writer", async move {
-            outbox::run_writer(&writer, sending, writing).await;
+            outbox::run_writer(&writer, send_stream, writer_link).await;
         });
-        let link_in = ReplicaLink {
+        let new_link = ReplicaLink {
             node,
             link: link.clone(),
             number,
@@ -395,17 +395,17 @@ impl LinkContext {
         };
         if self
             .events
-            .send(CatalogLinkEvent::ReplicaLinked(Box::new(link_in)))
+            .send(CatalogLinkEvent::ReplicaLinked(Box::new(new_link)))
             .await
             .is_err()
         {
             return;
         }
         while let Ok(frame) = frames.next(Role::Catalog).await {
-            let Frame::RaftMessage(said) = frame else {
+            let Frame::RaftMessage(raft_frame) = frame else {
                 break;
             };
-            let message = said.message;
+            let message = raft_frame.message;
             let event = CatalogLinkEvent::RaftMessage {
                 node,
                 link: number,
@@ -416,34 +416,34 @@ impl LinkContext {
             }
         }
         link.close(CloseCode::Done);
-        let gone = CatalogLinkEvent::ReplicaLinkLost { node, link: number };
-        self.events.send(gone).await.ok();
+        let lost_event = CatalogLinkEvent::ReplicaLinkLost { node, link: number };
+        self.events.send(lost_event).await.ok();
     }
 
-    /// Serves the link of a client until its end.
+    /// Serves a client's link until it closes.
     async fn run_client_link(
         self,
         link: Link,
-        sending: SendStream,
+        send_stream: SendStream,
         mut frames: FrameReader,
         first: Frame,
     ) {
         let client = ClientId(next_link_number());
         let outbox = Arc::new(LinkOutbox::new(frames.version()));
         let mut tasks = Tasks::new();
-        let (writer, writing) = (Arc::clone(&outbox), link.clone());
+        let (writer, writer_link) = (Arc::clone(&outbox), link.clone());
         tasks.spawn("catalog writer", async move {
-            outbox::run_writer(&writer, sending, writing).await;
+            outbox::run_writer(&writer, send_stream, writer_link).await;
         });
         let peer = link.peer().clone();
         let role = peer.role;
-        let came = CatalogLinkEvent::ClientLinked {
+        let linked_event = CatalogLinkEvent::ClientLinked {
             client,
             peer,
             address: link.remote_address(),
             outbox: Arc::clone(&outbox),
         };
-        if self.events.send(came).await.is_err() {
+        if self.events.send(linked_event).await.is_err() {
             return;
         }
         let mut next = Ok(first);
@@ -470,17 +470,17 @@ impl LinkContext {
     }
 }
 
-/// Returns the next link number of this process.
 fn next_link_number() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Two links between the same replicas within this time are crossed dials.
+/// Two links between the same replicas that open within this time count as simultaneous dials.
 const CROSSED_DIALS_WITHIN: Span = Span::secs(2);
 /// The time limit for the first frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest pause between dials: a returning replica must vote soon (C2).
+/// Maximum delay between dials. It is short so that a restarted replica can vote soon and writes
+/// resume within 5 s (guarantee C2).
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// How long a peer gets to close a link itself.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);

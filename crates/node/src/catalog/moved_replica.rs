@@ -1,4 +1,4 @@
-//! Keeps the addresses of a replica current in the list of members.
+//! Updates a replica's entry in the catalog's member list when its addresses change.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,28 +14,28 @@ use super::addresses::{advertised_addresses, is_own_address, near_address, resol
 use super::command_version::wire_version_of;
 use super::{CatalogClient, CatalogError};
 
-/// What a replica knows of its own addresses.
+/// A replica's node id and configured addresses.
 #[derive(Debug)]
 pub(crate) struct ReplicaPlace {
     pub node: NodeId,
     /// The listening address.
     pub local: SocketAddr,
-    /// The addresses of `--advertise`.
+    /// The addresses given with `--advertise`.
     pub given: Vec<String>,
 }
 
 /// Runs in a replica, and registers its addresses again whenever the listed ones are outdated.
-pub(crate) async fn keep_addresses_current(place: ReplicaPlace, credentials: Arc<Credentials>) {
-    let own = vec![near_address(place.local).to_string()];
-    let client = CatalogClient::of_replica(own, Arc::clone(&credentials));
+pub(crate) async fn keep_addresses_current(replica: ReplicaPlace, credentials: Arc<Credentials>) {
+    let local_addresses = vec![near_address(replica.local).to_string()];
+    let client = CatalogClient::of_replica(local_addresses, Arc::clone(&credentials));
     let mut logged_error = None;
     loop {
         sleep(INTERVAL).await;
-        match update(&place, &client, &credentials).await {
+        match update(&replica, &client, &credentials).await {
             Ok(()) => logged_error = None,
-            Err(why) if logged_error.as_ref() != Some(&why) => {
-                tracing::warn!(%why, "cannot register the addresses of this replica; trying again");
-                logged_error = Some(why);
+            Err(error) if logged_error.as_ref() != Some(&error) => {
+                tracing::warn!(why = %error, "cannot register the addresses of this replica; trying again");
+                logged_error = Some(error);
             }
             Err(_) => {}
         }
@@ -43,36 +43,36 @@ pub(crate) async fn keep_addresses_current(place: ReplicaPlace, credentials: Arc
 }
 
 async fn update(
-    place: &ReplicaPlace,
+    replica: &ReplicaPlace,
     client: &CatalogClient,
     credentials: &Credentials,
 ) -> Result<(), CatalogError> {
     let members = client.members(TIMEOUT).await?;
-    let (own, others): (Vec<Member>, _) = members
+    let (this_member, others): (Vec<Member>, _) = members
         .into_iter()
-        .partition(|member| member.node == place.node);
-    let Some(own) = own.first() else {
+        .partition(|member| member.node == replica.node);
+    let Some(this_member) = this_member.first() else {
         return Ok(());
     };
-    let Some(addresses) = new_addresses(place, own, &others).await else {
+    let Some(addresses) = new_addresses(replica, this_member, &others).await else {
         return Ok(());
     };
     let command = CatalogCommand::MoveReplica {
-        node: place.node,
+        node: replica.node,
         addresses: addresses.clone(),
     };
-    let moved = client.command(command.clone(), TIMEOUT).await;
-    if moved == Err(CatalogError::Refused(Refusal::NeedsUpgrade)) {
+    let result = client.command(command.clone(), TIMEOUT).await;
+    if result == Err(CatalogError::Refused(Refusal::NeedsUpgrade)) {
         for member in &others {
             if wire_version_of(member, credentials).await < Some(TENTH_VERSION) {
-                return moved.map(drop);
+                return result.map(drop);
             }
         }
         let version = COMMAND_VERSION;
         (client.command(CatalogCommand::SetCommandVersion { version }, TIMEOUT)).await?;
         client.command(command, TIMEOUT).await?;
     } else {
-        moved?;
+        result?;
     }
     tracing::info!(
         addresses = addresses.join(","),
@@ -83,45 +83,45 @@ async fn update(
 
 /// Returns the addresses to register, if the listed ones are outdated. Host names are kept.
 async fn new_addresses(
-    place: &ReplicaPlace,
-    own: &Member,
+    replica: &ReplicaPlace,
+    this_member: &Member,
     others: &[Member],
 ) -> Option<Vec<String>> {
-    if !place.given.is_empty() {
-        return (own.addresses != place.given).then(|| place.given.clone());
+    if !replica.given.is_empty() {
+        return (this_member.addresses != replica.given).then(|| replica.given.clone());
     }
-    let leads_here = |text: &String| match text.parse::<SocketAddr>() {
-        Ok(address) => is_own_address(address, place.local.port()),
+    let is_still_valid = |text: &String| match text.parse::<SocketAddr>() {
+        Ok(address) => is_own_address(address, replica.local.port()),
         Err(_) => true,
     };
-    if own.addresses.iter().all(leads_here) {
+    if this_member.addresses.iter().all(is_still_valid) {
         return None;
     }
-    let far = Vec::from_iter(
+    let remotes = Vec::from_iter(
         others
             .iter()
             .flat_map(|member| member.addresses.first().cloned()),
     );
-    let mut addresses = advertised_addresses(place.local, &resolve(&far).await);
-    // A host without a network keeps what it had.
-    let is_offline = place.local.ip().is_unspecified()
+    let mut addresses = advertised_addresses(replica.local, &resolve(&remotes).await);
+    // Keep the registered addresses while the host has no network.
+    let is_offline = replica.local.ip().is_unspecified()
         && addresses
             .iter()
             .all(|address| super::addresses::is_loopback(address));
     if is_offline {
         return None;
     }
-    let names = own
+    let names = this_member
         .addresses
         .iter()
         .filter(|address| address.parse::<SocketAddr>().is_err());
     addresses.splice(..0, names.cloned());
     // Keep one old address after the new ones, because an operator may have added the replica under
     // a router's address.
-    let earlier = own.addresses.iter().find(|address| !leads_here(address));
-    addresses.extend(earlier.cloned());
+    let old_address = this_member.addresses.iter().find(|address| !is_still_valid(address));
+    addresses.extend(old_address.cloned());
     addresses.truncate(muster_proto::limits::ADDRESSES_MAX);
-    (addresses != own.addresses).then_some(addresses)
+    (addresses != this_member.addresses).then_some(addresses)
 }
 
 /// How often the addresses are checked.

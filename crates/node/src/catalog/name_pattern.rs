@@ -29,7 +29,8 @@ impl FromStr for NamePattern {
     type Err = InvalidNamePattern;
 
     fn from_str(text: &str) -> Result<NamePattern, InvalidNamePattern> {
-        // Checked alone first, because unbalanced brackets could close the added group.
+        // Compile the text on its own first, because an unbalanced parenthesis could close the
+        // group added below.
         Regex::new(text)?;
         Ok(NamePattern(Regex::new(&format!("^(?:{text})$"))?))
     }

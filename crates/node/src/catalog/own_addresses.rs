@@ -1,5 +1,5 @@
-//! The addresses that a daemon registers. They are looked up each time, because a host's address
-//! may change while the daemon runs.
+//! Determines the addresses that a daemon registers in the catalog. They are looked up on every
+//! call, because a host's address may change while the daemon runs.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -16,14 +16,15 @@ pub struct OwnAddresses {
     given: Vec<String>,
     /// The listening address.
     local: Option<SocketAddr>,
-    /// The replicas of the catalog. The routes to them show which interfaces lead outwards.
+    /// The catalog's replicas. The routes to them show which local interfaces face the network.
     replicas: Vec<SocketAddr>,
     /// The daemon's address as seen by the catalog.
     seen_from: watch::Receiver<Option<IpAddr>>,
 }
 
 impl OwnAddresses {
-    /// Returns the addresses of a daemon that listens at `local`, and uses the catalog at `replicas`.
+    /// Creates the address source for a daemon that listens at `local` and uses the catalog at
+    /// `replicas`.
     pub async fn new(
         given: &[String],
         local: Option<SocketAddr>,
@@ -58,8 +59,8 @@ impl OwnAddresses {
     /// (NAT).
     pub fn translated(&self) -> Option<IpAddr> {
         let listens_everywhere = self.local.is_some_and(|local| local.ip().is_unspecified());
-        let seen =
+        let observed_ip =
             (*self.seen_from.borrow()).filter(|_| listens_everywhere && self.given.is_empty());
-        seen.filter(|ip| !is_own_address(SocketAddr::new(*ip, 0), 0))
+        observed_ip.filter(|ip| !is_own_address(SocketAddr::new(*ip, 0), 0))
     }
 }

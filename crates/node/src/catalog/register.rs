@@ -1,4 +1,7 @@
-//! Keeps a name registered as long as its owner runs.
+//! Keeps a daemon's name registered in the catalog for as long as the daemon runs.
+//!
+//! A master also sends a claim, which binds the name to its project so that two projects cannot use
+//! the same name.
 
 use std::time::Duration;
 
@@ -17,9 +20,10 @@ pub struct Claim {
     pub project: ProjectClaim,
     /// Whether the claim takes the name from an earlier project of the same owner.
     pub replaces: bool,
-    /// Whether another master was running under the name, which may not have claimed it.
+    /// Whether to wait until the name is unregistered before claiming it. Set if another master was
+    /// running under the name, because that master may not hold a claim.
     pub waits_for_name: bool,
-    /// Gets the refusal when a later process or another project has taken the name from this one.
+    /// Receives the catalog's refusal when a newer process or another project takes over the name.
     pub lost: mpsc::Sender<Refusal>,
 }
 
@@ -39,8 +43,9 @@ impl Claim {
 /// Registers `key` with the current value of `values`, renews the registration, and publishes
 /// changes. Unregisters and returns when the sender of `values` is dropped.
 ///
-/// Retries after every error: until the catalog is reachable again, or the name is free. Logs each new error once.
-/// With a claim, it binds the name to a project as soon as the catalog can do that.
+/// Retries after every error, for example until the catalog is reachable again or the name is free.
+/// Logs each new error once. If `claim` is given, binds the name to the project as soon as the
+/// catalog supports claims.
 pub async fn keep_claimed(
     client: CatalogClient,
     key: Key,
@@ -50,14 +55,14 @@ pub async fn keep_claimed(
     keep_registered(client, key, claim, values, None).await;
 }
 
-/// Keeps a name registered like [`keep_claimed`]. With `own`, the value includes the daemon's
+/// Keeps a name registered like [`keep_claimed`]. With `own_addresses`, the value includes the daemon's
 /// current addresses, and address changes are registered within seconds.
 pub async fn keep_registered(
     client: CatalogClient,
     key: Key,
     claim: Option<Claim>,
     mut values: watch::Receiver<Value>,
-    own: Option<OwnAddresses>,
+    own_addresses: Option<OwnAddresses>,
 ) {
     let mut registration = Registration {
         client,
@@ -74,47 +79,48 @@ pub async fn keep_registered(
             values.borrow_and_update().clone(),
             registration.is_registered,
         );
-        let addresses = own.as_ref().map(OwnAddresses::current);
+        let addresses = own_addresses.as_ref().map(OwnAddresses::current);
         addresses
             .iter()
             .for_each(|addresses| set_addresses(&mut value, addresses));
         let name = registration.key.name.clone();
-        let updated = registration.update(value).await;
-        let is_lost = matches!(
-            updated,
+        let result = registration.update(value).await;
+        let is_quorum_lost = matches!(
+            result,
             Err(CatalogError::NoQuorum | CatalogError::Unreachable(_))
         );
-        if is_lost || updated.is_ok() {
-            crate::host_notes::set_quorum_lost(&name, is_lost);
+        if is_quorum_lost || result.is_ok() {
+            crate::host_notes::set_quorum_lost(&name, is_quorum_lost);
         }
-        let pause = match updated {
+        let delay = match result {
             Ok(()) => {
                 if !was_registered {
                     tracing::info!(%name, "registered with the catalog");
                 }
                 logged_error = None;
-                // A new catalog enables claims one second after its first project registers.
+                // Retry a rejected claim quickly, because a new catalog enables claims one second
+                // after its first project registers.
                 if (1..=CLAIM_TRIES).contains(&registration.unclaimed) {
                     CLAIM_PAUSE
                 } else {
                     RENEW_INTERVAL
                 }
             }
-            // The lease has expired meanwhile.
+            // The lease has expired, so register again immediately.
             Err(CatalogError::Refused(Refusal::NotFound)) if was_registered => continue,
-            Err(why) => {
-                if logged_error.as_ref() != Some(&why) {
-                    tracing::warn!(%name, %why, "cannot register with the catalog; trying again");
-                    logged_error = Some(why);
+            Err(error) => {
+                if logged_error.as_ref() != Some(&error) {
+                    tracing::warn!(%name, why = %error, "cannot register with the catalog; trying again");
+                    logged_error = Some(error);
                 }
                 RETRY_PAUSE
             }
         };
-        let is_over = tokio::select! {
-            is_over = wait_for_change(&mut values, pause) => is_over,
-            () = wait_for_move(own.as_ref(), addresses) => false,
+        let is_closed = tokio::select! {
+            is_closed = wait_for_change(&mut values, delay) => is_closed,
+            () = wait_for_move(own_addresses.as_ref(), addresses) => false,
         };
-        if is_over {
+        if is_closed {
             return registration.remove().await;
         }
     }
@@ -128,11 +134,11 @@ fn set_addresses(value: &mut Value, addresses: &[String]) {
     }
 }
 
-/// Completes when the daemon has other addresses than the `registered` ones.
-async fn wait_for_move(own: Option<&OwnAddresses>, registered: Option<Vec<String>>) {
+/// Waits until the daemon's addresses differ from `registered`.
+async fn wait_for_move(own_addresses: Option<&OwnAddresses>, registered: Option<Vec<String>>) {
     loop {
         next_tick().await;
-        if own.map(OwnAddresses::current) != registered {
+        if own_addresses.map(OwnAddresses::current) != registered {
             return;
         }
     }
@@ -143,7 +149,7 @@ struct Registration {
     key: Key,
     claim: Option<Claim>,
     is_registered: bool,
-    /// The value that the catalog has.
+    /// The value last stored in the catalog.
     published: Option<Value>,
     /// The epoch with which a project was last registered.
     epoch: Option<Epoch>,
@@ -153,24 +159,25 @@ struct Registration {
 
 impl Registration {
     async fn update(&mut self, value: Value) -> Result<(), CatalogError> {
-        let sent = self.send(&value).await;
+        let result = self.send(&value).await;
         self.is_registered =
-            sent.is_ok() || self.is_registered && !matches!(sent, Err(CatalogError::Refused(_)));
-        if let (Value::Project(project), Ok(())) = (&value, &sent) {
+            result.is_ok() || self.is_registered && !matches!(result, Err(CatalogError::Refused(_)));
+        if let (Value::Project(project), Ok(())) = (&value, &result) {
             self.epoch = Some(project.epoch);
         }
-        // Before the first success, the entry may be that of an earlier project of this name.
+        // Report the name as lost only if this process has registered it before. Until then, the
+        // entry may belong to an earlier project with the same name.
         if let (Some(claim), Some(_)) = (&self.claim, self.epoch)
             && let Err(CatalogError::Refused(refusal @ (Refusal::Outdated | Refusal::OwnedByOther))) =
-                sent
+                result
         {
             claim.lost.try_send(refusal).ok();
         }
-        self.published = sent.is_ok().then_some(value);
-        if let Some(claim) = self.claim.as_mut().filter(|_| sent.is_ok()) {
+        self.published = result.is_ok().then_some(value);
+        if let Some(claim) = self.claim.as_mut().filter(|_| result.is_ok()) {
             (claim.replaces, claim.waits_for_name) = (false, false);
         }
-        sent
+        result
     }
 
     async fn send(&mut self, value: &Value) -> Result<(), CatalogError> {
@@ -194,9 +201,9 @@ impl Registration {
                 Err(CatalogError::Refused(Refusal::NeedsUpgrade)) => {
                     self.unclaimed = self.unclaimed.saturating_add(1)
                 }
-                claimed => {
+                result => {
                     self.unclaimed = 0;
-                    return claimed.map(drop);
+                    return result.map(drop);
                 }
             }
         }
@@ -242,39 +249,38 @@ impl Registration {
     }
 }
 
-/// Waits up to `pause` for a change of the value. Changes in quick succession are combined. Returns whether the
-/// sender was dropped.
-async fn wait_for_change(values: &mut watch::Receiver<Value>, pause: Duration) -> bool {
-    // A renewal shares its wake-up and its packet with the other periodic work.
-    let due = if pause == RENEW_INTERVAL {
+/// Waits up to `delay` for the value to change. Changes in quick succession are combined. Returns
+/// whether the sender was dropped.
+async fn wait_for_change(values: &mut watch::Receiver<Value>, delay: Duration) -> bool {
+    // Align renewals with the slow tick, so that they share a wake-up and a packet with other
+    // periodic work.
+    let deadline = if delay == RENEW_INTERVAL {
         muster_transport::runtime::next_slow_tick()
     } else {
-        tokio::time::Instant::now() + pause
+        tokio::time::Instant::now() + delay
     };
-    match tokio::time::timeout_at(due, values.changed()).await {
+    match tokio::time::timeout_at(deadline, values.changed()).await {
         Ok(Err(_)) => true,
         Ok(Ok(())) => {
-            let end = async { while values.changed().await.is_ok() {} };
-            let is_over = timeout(CHANGE_INTERVAL, end).await.is_ok();
+            let wait_for_close = async { while values.changed().await.is_ok() {} };
+            let is_closed = timeout(CHANGE_INTERVAL, wait_for_close).await.is_ok();
             values.mark_changed();
-            is_over
+            is_closed
         }
         Err(_) => false,
     }
 }
 
-/// The time that a name stays registered without a renewal.
+/// How long a name stays registered without a renewal.
 const LEASE: Span = Span::secs(30);
-/// The interval between renewals.
 const RENEW_INTERVAL: Duration = Duration::from_secs(8);
 /// The shortest interval between two updates.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of fast retries of a claim, `CLAIM_PAUSE` apart.
 const CLAIM_TRIES: u32 = 20;
 const CLAIM_PAUSE: Duration = Duration::from_millis(300);
-/// The pause after a failure.
+/// Delay before a failed registration is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// The time limit of one registration.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time that a stopping process waits for its name to be removed.
+/// How long a stopping process waits for its name to be removed.
 const REMOVE_TIMEOUT: Duration = Duration::from_millis(700);

@@ -1,9 +1,8 @@
-//! The driver of one replica.
+//! The event loop that performs the IO for one catalog replica's state machine.
 //!
-//! Each turn takes the inputs that have arrived, up to a limit, passes them to the state machine
-//! with a final tick, and performs its outputs. It ends with one batch for the journal and one
-//! wake-up for each link with new frames. A turn never waits, except while the journal is
-//! rewritten.
+//! Each iteration, called a turn, passes a bounded number of queued inputs and a final tick to the
+//! state machine, and performs its outputs. It then hands one batch to the journal and wakes each
+//! link that has new frames. A turn only blocks while the journal is rewritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -36,7 +35,7 @@ use crate::driver::journal_writer::JournalWriter;
 use crate::driver::pending_effects::PendingEffects;
 use crate::driver::{DriverError, JournalBackend, JournalLost};
 
-/// The environment of a replica.
+/// Everything that a replica needs to run, apart from its state machine.
 pub struct ReplicaResources {
     /// The clock for the inputs' time stamps.
     pub clock: Clock,
@@ -55,24 +54,25 @@ pub struct ReplicaResources {
 /// A request from within this process.
 #[derive(Debug)]
 pub struct LocalReplicaRequest {
-    /// The time that its caller waits.
+    /// How long the caller waits for the response.
     pub timeout: Span,
     pub operation: CatalogOperation,
     pub response: oneshot::Sender<Response>,
 }
 
-/// Runs `catalog` until `stop` is ready or the state machine halts; returns the reason of the latter.
+/// Runs `catalog` until `stop` is ready or the state machine halts. Returns the reason if it
+/// halted.
 ///
 /// # Errors
 /// Fails if no thread can be started for the journal, or the journal has failed.
 ///
 /// # Panics
-/// Outside a tokio runtime.
+/// Panics if called outside a tokio runtime.
 pub async fn run_replica(
     catalog: CatalogReplica,
-    setup: ReplicaResources,
+    resources: ReplicaResources,
 ) -> Result<Option<HaltReason>, DriverError> {
-    Replica::start(catalog, setup)?.run().await
+    Replica::start(catalog, resources)?.run().await
 }
 
 /// A replica with its links, clients and journal.
@@ -92,7 +92,7 @@ struct Replica {
     link_events: mpsc::Receiver<CatalogLinkEvent>,
     local_requests: mpsc::Receiver<LocalReplicaRequest>,
     stop: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// The time at which the state machine was last told the round trips.
+    /// When round-trip times were last reported to the state machine.
     measured_at: Time,
     wants_compaction: bool,
     halt: Option<HaltReason>,
@@ -108,7 +108,7 @@ struct ClientState {
     requests: BTreeMap<u64, RequestId>,
 }
 
-/// The receiver of a response.
+/// Where to send the response to a request.
 enum Requester {
     Client(ClientId, u64),
     Local(oneshot::Sender<Response>),
@@ -124,24 +124,24 @@ enum ReplicaWake {
 }
 
 impl Replica {
-    fn start(catalog: CatalogReplica, setup: ReplicaResources) -> Result<Replica, DriverError> {
-        let (log, next) = setup.journal;
-        let (sender, event) = mpsc::channel(INPUTS_PER_TURN_MAX);
+    fn start(catalog: CatalogReplica, resources: ReplicaResources) -> Result<Replica, DriverError> {
+        let (log, next) = resources.journal;
+        let (sender, receiver) = mpsc::channel(INPUTS_PER_TURN_MAX);
         let context = LinkContext {
             events: sender,
-            credentials: Arc::clone(&setup.credentials),
+            credentials: Arc::clone(&resources.credentials),
             own_id: catalog.id(),
         };
         let mut tasks = Tasks::new();
         tasks.spawn(
             "catalog listener",
-            links::accept_links(context.clone(), setup.listener),
+            links::accept_links(context.clone(), resources.listener),
         );
         Ok(Replica {
             journal: JournalWriter::start(log, next, None).map_err(DriverError::Thread)?,
             catalog,
-            clock: setup.clock,
-            peer: setup.credentials.peer().clone(),
+            clock: resources.clock,
+            peer: resources.credentials.peer().clone(),
             out: Vec::new(),
             gates: PendingEffects::default(),
             replica_links: ReplicaLinks::new(context),
@@ -149,9 +149,9 @@ impl Replica {
             requesters: BTreeMap::new(),
             next_request: 1,
             clients_to_flush: BTreeSet::new(),
-            link_events: event,
-            local_requests: setup.local_requests,
-            stop: setup.stop,
+            link_events: receiver,
+            local_requests: resources.local_requests,
+            stop: resources.stop,
             measured_at: Time(0),
             wants_compaction: false,
             halt: None,
@@ -163,8 +163,8 @@ impl Replica {
     async fn run(mut self) -> Result<Option<HaltReason>, DriverError> {
         self.end_turn()?;
         while self.halt.is_none() && !self.is_leaving {
-            let woken = self.next_wake().await?;
-            self.handle_wake(woken);
+            let wake = self.next_wake().await?;
+            self.handle_wake(wake);
             self.handle_queued();
             self.end_turn()?;
             self.compact().await?;
@@ -175,9 +175,9 @@ impl Replica {
 
     /// Waits for the next input; every branch is cancel safe.
     async fn next_wake(&mut self) -> Result<ReplicaWake, JournalLost> {
-        let due = self.catalog.deadline().map(|deadline| deadline.at);
-        let at = due.into_iter().chain(self.replica_links.deadline()).min();
-        let nap = at.map_or(SLEEP_MAX, |at| self.clock.until(at).min(SLEEP_MAX));
+        let raft_deadline = self.catalog.deadline().map(|deadline| deadline.at);
+        let wake_at = raft_deadline.into_iter().chain(self.replica_links.deadline()).min();
+        let sleep_time = wake_at.map_or(SLEEP_MAX, |wake_at| self.clock.until(wake_at).min(SLEEP_MAX));
         let is_full = self.journal.is_full();
         Ok(tokio::select! {
             changed = self.journal.changed() => {
@@ -187,17 +187,17 @@ impl Replica {
             Some(event) = self.link_events.recv(), if !is_full => ReplicaWake::Link(Box::new(event)),
             Some(local) = self.local_requests.recv(), if !is_full => ReplicaWake::LocalRequest(Box::new(local)),
             () = &mut self.stop => ReplicaWake::Stop,
-            () = sleep(nap) => ReplicaWake::Deadline,
+            () = sleep(sleep_time) => ReplicaWake::Deadline,
         })
     }
 
-    fn handle_wake(&mut self, woken: ReplicaWake) {
-        match woken {
+    fn handle_wake(&mut self, wake: ReplicaWake) {
+        match wake {
             ReplicaWake::Link(event) => self.handle_link_event(*event),
             ReplicaWake::LocalRequest(local) => {
-                let by = self.peer.clone();
-                let asker = Requester::Local(local.response);
-                self.start_request(asker, by, local.timeout, local.operation);
+                let peer = self.peer.clone();
+                let reply_to = Requester::Local(local.response);
+                self.start_request(reply_to, peer, local.timeout, local.operation);
             }
             ReplicaWake::Journal => self.journal_advanced(),
             ReplicaWake::Deadline => {}
@@ -268,7 +268,7 @@ impl Replica {
                 self.replica_links.close_link(node, CloseCode::WrongRole)
             }
             ReplicaOutput::RewriteJournal => self.wants_compaction = true,
-            ReplicaOutput::Halt(why) => self.halt = Some(why),
+            ReplicaOutput::Halt(reason) => self.halt = Some(reason),
         }
     }
 
@@ -287,7 +287,8 @@ impl Replica {
             .send(node, &Frame::from(RaftMessage { message }));
     }
 
-    /// Reports the progress of the journal, then sends the messages that waited for it.
+    /// Tells the state machine which records are durable, then sends the messages that were waiting
+    /// for those records.
     fn journal_advanced(&mut self) {
         let lsn = self.journal.state().durable;
         self.handle_input(ReplicaInput::Durable { lsn });
@@ -298,7 +299,7 @@ impl Replica {
 
     fn handle_link_event(&mut self, event: CatalogLinkEvent) {
         match event {
-            CatalogLinkEvent::ReplicaLinked(link_in) => self.replica_linked(*link_in),
+            CatalogLinkEvent::ReplicaLinked(new_link) => self.replica_linked(*new_link),
             CatalogLinkEvent::RaftMessage {
                 node,
                 link,
@@ -341,7 +342,7 @@ impl Replica {
                 let request = self
                     .clients
                     .get_mut(&client)
-                    .and_then(|g| g.requests.remove(&request));
+                    .and_then(|state| state.requests.remove(&request));
                 self.cancel_request(request);
             }
             CatalogLinkEvent::ClientLinkLost { client } => {
@@ -353,10 +354,10 @@ impl Replica {
         }
     }
 
-    /// Handles a new link to a replica; only one to each replica stays.
-    fn replica_linked(&mut self, link_in: ReplicaLink) {
-        let (node, peer) = (link_in.node, link_in.link.peer().clone());
-        match self.replica_links.insert(self.clock.now(), link_in) {
+    /// Handles a new link to a replica, keeping at most one link per replica.
+    fn replica_linked(&mut self, new_link: ReplicaLink) {
+        let (node, peer) = (new_link.node, new_link.link.peer().clone());
+        match self.replica_links.insert(self.clock.now(), new_link) {
             links::InsertResult::Rejected => return,
             links::InsertResult::Replaced => self.handle_input(ReplicaInput::LinkDown { node }),
             links::InsertResult::New => {}
@@ -368,8 +369,8 @@ impl Replica {
 
     fn measure_links(&mut self) {
         self.measured_at = self.clock.now();
-        for measured in self.replica_links.measure() {
-            self.handle_input(measured);
+        for input in self.replica_links.measure() {
+            self.handle_input(input);
         }
     }
 
@@ -379,14 +380,14 @@ impl Replica {
             return client.outbox.close(CloseCode::Full);
         }
         if client.outbox.version() >= TENTH_VERSION {
-            let told = Addresses {
+            let addresses = Addresses {
                 seen_from: address.ip().to_canonical().to_string(),
                 catalog: Vec::new(),
                 round_trip: self.catalog.round_trip(),
                 wall_ms: muster_transport::clock::wall_ms(),
             };
-            // The outbox is empty.
-            client.outbox.push(&told.into()).ok();
+            // The push cannot fail, because the outbox is still empty.
+            client.outbox.push(&addresses.into()).ok();
             self.clients_to_flush.insert(id);
         }
         self.clients.insert(id, client);
@@ -404,10 +405,10 @@ impl Replica {
             let response = Response::Error(RequestError::Busy);
             return self.send_response(id, request.id, response);
         }
-        let by = client.peer.clone();
+        let peer = client.peer.clone();
         self.start_request(
             Requester::Client(id, request.id),
-            by,
+            peer,
             request.timeout,
             request.operation,
         );
@@ -415,19 +416,19 @@ impl Replica {
 
     fn start_request(
         &mut self,
-        asker: Requester,
+        reply_to: Requester,
         requester: Peer,
         timeout: Span,
         operation: CatalogOperation,
     ) {
         let request = RequestId(self.next_request);
         self.next_request += 1;
-        if let Requester::Client(id, number) = &asker
+        if let Requester::Client(id, number) = &reply_to
             && let Some(client) = self.clients.get_mut(id)
         {
             client.requests.insert(*number, request);
         }
-        self.requesters.insert(request, asker);
+        self.requesters.insert(request, reply_to);
         let needs_quorum = !matches!(operation, CatalogOperation::Query(_, Freshness::Stale));
         if needs_quorum && self.is_withdrawn() {
             return self.respond(request, Response::Error(RequestError::NoQuorum));
@@ -455,8 +456,8 @@ impl Replica {
                 }
                 self.send_response(id, number, response);
             }
-            // The caller may be gone.
-            Some(Requester::Local(asker)) => drop(asker.send(response)),
+            // Ignore the error, because the caller may have stopped waiting.
+            Some(Requester::Local(reply_to)) => drop(reply_to.send(response)),
             None => {}
         }
     }
@@ -474,7 +475,7 @@ impl Replica {
         }
     }
 
-    /// Rewrites the journal if the state machine allows it and nothing is being written.
+    /// Compacts the journal if the state machine has requested it and no write is pending.
     async fn compact(&mut self) -> Result<(), JournalLost> {
         if !self.wants_compaction || !self.journal.is_durable() {
             return Ok(());
@@ -499,7 +500,7 @@ impl Replica {
             client.outbox.close(CloseCode::Leaving);
         }
         self.replica_links.close_all();
-        // The last frames may still be in flight; this limits the wait for them.
+        // Wait briefly for the links to close, because their last frames may still be in flight.
         let drain = async { while self.link_events.recv().await.is_some() {} };
         timeout(DRAIN_TIMEOUT, drain).await.ok();
         self.tasks.stop().await;
@@ -513,15 +514,15 @@ impl Replica {
     }
 }
 
-/// The time between two measurements of the round trips.
+/// Interval between round-trip time measurements.
 const MEASURE_INTERVAL: Span = Span::secs(2);
-/// Connected clients: as many as the directory has names.
+/// Maximum number of connected clients. It matches the catalog's limit on names.
 const CLIENTS_MAX: usize = 16_384;
-/// Pending requests of one client.
+/// Maximum number of pending requests per client.
 const REQUESTS_PER_CLIENT_MAX: usize = 2_048;
-/// The longest sleep, even without a deadline.
+/// Maximum time that the loop sleeps, even without a deadline.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
-/// The time that stopping waits for the peers.
+/// How long shutdown waits for the peers.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(600);
-/// The time that stopping waits for the journal.
+/// How long shutdown waits for the journal.
 const JOURNAL_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,15 +1,17 @@
-//! The members of the catalog that any client of this process has seen.
+//! A process-wide cache of the catalog's member addresses, shared by all catalog clients.
 //!
 //! A daemon creates new clients long after it starts, for example when a standby takes over. The
-//! replicas that were configured at startup may no longer exist by then.
+//! replicas that were configured at startup may no longer exist by then, so a new client falls back
+//! to this cache.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-/// The addresses of the members, by federation and by an address through which they were learned.
+/// Maps a federation and a replica address to the member addresses last reported to a client of
+/// that replica.
 static SEEN: Mutex<BTreeMap<(String, String), Vec<String>>> = Mutex::new(BTreeMap::new());
 
-/// Notes the `members` of the catalog that a client of these `replicas` has reached.
+/// Records the `members` reported to a client that is configured with `replicas`.
 pub(super) fn note(federation: &str, replicas: &[String], members: &[String]) {
     let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
     for replica in replicas {
@@ -17,7 +19,7 @@ pub(super) fn note(federation: &str, replicas: &[String], members: &[String]) {
     }
 }
 
-/// Returns the members that were seen last through any of these replicas.
+/// Returns the member addresses last recorded for any of `replicas`.
 pub(super) fn beside(federation: &str, replicas: &[String]) -> Vec<String> {
     let seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
     let lists = replicas

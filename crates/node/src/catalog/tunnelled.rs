@@ -1,4 +1,5 @@
-//! Translates the addresses in the catalog for a process behind an ssh tunnel.
+//! Adds tunnel addresses to catalog entries, for a process that reaches its peers through an SSH
+//! tunnel.
 
 use std::net::SocketAddr;
 
@@ -6,7 +7,7 @@ use muster_proto::catalog::{Item, Member, Response, Value};
 use muster_transport::identity::Credentials;
 use muster_transport::route::{Destination, SshRoute};
 
-/// Adds the tunnel's destination to each master and replica in a response.
+/// Prepends a tunnel address to the addresses of each master and replica in `response`.
 pub(super) fn add_destinations(route: &SshRoute, response: &mut Response) {
     let add = |item: &mut Item| {
         if let Value::Project(project) = &mut item.value {
@@ -24,7 +25,7 @@ pub(super) fn add_destinations(route: &SshRoute, response: &mut Response) {
     if let Response::Found(page) = response {
         page.items
             .iter_mut()
-            .map(|named| &mut named.item)
+            .map(|entry| &mut entry.item)
             .for_each(add);
     } else if let Response::Changes { changes, .. } = response {
         changes
@@ -37,7 +38,8 @@ pub(super) fn add_destinations(route: &SshRoute, response: &mut Response) {
 /// Returns the addresses at which this process reaches a replica.
 pub(super) async fn resolve_member(member: &Member, credentials: &Credentials) -> Vec<SocketAddr> {
     let mut addresses = super::addresses::resolve(&member.addresses).await;
-    // The tunnel comes last, because the catalog should not depend on the host that keeps it.
+    // Try the tunnel last, because the catalog should not depend on the host that keeps the tunnel
+    // open.
     addresses.extend(
         SshRoute::of_credentials(credentials)
             .map(|route| route.address(Destination::Replica(member.peer.clone()))),

@@ -1,4 +1,4 @@
-//! Watches the registered items of one kind.
+//! Maintains a local copy of all catalog entries of one kind, such as projects or foremen.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,31 +11,32 @@ use super::{CatalogClient, CatalogError};
 use muster_transport::Backoff;
 use muster_transport::clock::Clock;
 
-/// The registered items by name; none until the catalog has answered for the first time.
+/// The registered items by name, or `None` until the catalog first answers.
 pub type KnownItems = Option<BTreeMap<String, Item>>;
 
-/// Keeps `known` up to date with the registered items of `kind`, until its receivers are dropped.
+/// Keeps `items` up to date with the registered items of `kind`, until its receivers are dropped.
 ///
-/// While the catalog is unreachable the last known items stay (C8).
-pub async fn watch_items(client: CatalogClient, kind: KeyKind, known: watch::Sender<KnownItems>) {
+/// Keeps the last known items while the catalog is unreachable, so that running work is unaffected
+/// (guarantee C8).
+pub async fn watch_items(client: CatalogClient, kind: KeyKind, items: watch::Sender<KnownItems>) {
     let filter = Filter {
         kind,
         names: Pattern::All,
     };
     let mut backoff = Backoff::default();
     let mut logged_error = None;
-    while !known.is_closed() {
-        let Err(why) = list_and_watch(&client, &filter, &known, &mut logged_error).await else {
+    while !items.is_closed() {
+        let Err(error) = list_and_watch(&client, &filter, &items, &mut logged_error).await else {
             sleep(PAUSE_MAX).await;
             continue;
         };
-        // The missed changes are no longer kept: list everything again.
-        if matches!(why, CatalogError::Compacted { .. }) {
+        // The catalog has discarded the changes that were missed, so list everything again.
+        if matches!(error, CatalogError::Compacted { .. }) {
             continue;
         }
-        if logged_error.as_ref() != Some(&why) {
-            tracing::warn!(%why, "the catalog cannot be reached; using its last known state");
-            logged_error = Some(why);
+        if logged_error.as_ref() != Some(&error) {
+            tracing::warn!(why = %error, "the catalog cannot be reached; using its last known state");
+            logged_error = Some(error);
             backoff = Backoff::default();
         }
         sleep(backoff.next_wait().min(PAUSE_MAX)).await;
@@ -47,46 +48,46 @@ pub async fn watch_items(client: CatalogClient, kind: KeyKind, known: watch::Sen
 async fn list_and_watch(
     client: &CatalogClient,
     filter: &Filter,
-    known: &watch::Sender<KnownItems>,
+    items: &watch::Sender<KnownItems>,
     logged_error: &mut Option<CatalogError>,
 ) -> Result<(), CatalogError> {
-    let (listed, mut revision) = client
+    let (entries, mut revision) = client
         .list(filter, Freshness::Linearizable, LIST_TIMEOUT)
         .await?;
     *logged_error = None;
-    let names = listed.into_iter().map(|named| (named.key.name, named.item));
-    known.send_replace(Some(names.collect()));
+    let names = entries.into_iter().map(|entry| (entry.key.name, entry.item));
+    items.send_replace(Some(names.collect()));
     loop {
         let clock = Clock::start();
-        let (changes, next) = tokio::select! {
+        let (changes, next_revision) = tokio::select! {
             watched = client.watch(revision, filter, WATCH_TIMEOUT) => watched?,
-            () = known.closed() => return Ok(()),
+            () = items.closed() => return Ok(()),
         };
         if changes.is_empty()
-            && next == revision
+            && next_revision == revision
             && Duration::from_micros(clock.now().0) < WATCH_TIMEOUT - PAUSE_MAX
         {
             return Ok(());
         }
-        revision = next;
+        revision = next_revision;
         if changes.is_empty() {
             continue;
         }
-        known.send_modify(|known| {
-            let known = known.get_or_insert_default();
+        items.send_modify(|items| {
+            let items = items.get_or_insert_default();
             for change in changes {
                 match change.item {
-                    Some(item) => known.insert(change.key.name, item),
-                    None => known.remove(&change.key.name),
+                    Some(item) => items.insert(change.key.name, item),
+                    None => items.remove(&change.key.name),
                 };
             }
         });
     }
 }
 
-/// The time limit of one list.
+/// Time limit for one list request.
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit of one watch.
+/// Time limit for one watch request.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest pause after a failure.
+/// Maximum delay before retrying after a failure.
 const PAUSE_MAX: Duration = Duration::from_secs(1);

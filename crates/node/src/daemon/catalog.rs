@@ -1,4 +1,4 @@
-//! The daemon of a catalog replica.
+//! Starts a catalog replica, which either creates a new catalog or joins an existing one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,7 +25,6 @@ use crate::catalog::replica::{self, ReplicaResources};
 use crate::catalog::{CatalogClient, CatalogError, gateway};
 use crate::driver::listen_for_prompt_shutdown;
 
-/// The options of a replica.
 #[derive(Clone, Debug)]
 pub struct CatalogOptions {
     /// The options common to all daemons.
@@ -37,8 +36,8 @@ pub struct CatalogOptions {
     pub join: Vec<String>,
     /// Whether the replica waits for an operator to add it instead of joining by itself.
     pub waits_to_be_added: bool,
-    /// Replicas that clients know. A replica without data joins them instead of creating a second
-    /// catalog, because its disk may have been lost.
+    /// The replica addresses that clients are configured with. A replica without data may have lost
+    /// its disk, so it joins these replicas instead of creating a second catalog.
     pub known: Vec<String>,
     /// The addresses to advertise. If empty, they are detected automatically.
     pub advertise: Vec<String>,
@@ -46,7 +45,7 @@ pub struct CatalogOptions {
     pub http: Option<SocketAddr>,
 }
 
-/// The roles that may connect: all of the federation.
+/// Every role may connect to the catalog.
 const ROLES: [Role; 7] = Role::ALL;
 
 /// Runs a replica until it is told to stop, or halts.
@@ -59,22 +58,22 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
     let clock = Clock::start();
     let state::OpenedJournal {
         journal,
-        next,
+        next: next_lsn,
         events,
     } = state::open_journal::<CatalogRecord>(&common.state_dir)?;
-    let wanted = state::WantedIdentity {
+    let identity = state::WantedIdentity {
         role: Role::Catalog,
         site: &options.site,
         name: options.name.as_deref(),
     };
-    let credentials = Arc::new(state::load_or_issue_identity(common, &wanted, &[])?);
+    let credentials = Arc::new(state::load_or_issue_identity(common, &identity, &[])?);
     runtime()?.block_on(async {
         let address = common.listen.unwrap_or_else(|| any_address(CATALOG_PORT));
         let listener = open_listener(common, address, &credentials, &ROLES)?;
         let address = listener.local_address();
         let addresses = match &options.advertise[..] {
             [] => advertised_addresses(address, &resolve(&options.join).await),
-            told => told.to_vec(),
+            configured => configured.to_vec(),
         };
         let is_new = events.is_empty();
         let join = find_others(options, is_new, address.port(), &credentials).await?;
@@ -85,26 +84,26 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         } else {
             InitialRole::Joiner
         };
-        let config = replica_config(&credentials, next, role);
+        let config = replica_config(&credentials, next_lsn, role);
         let catalog = CatalogReplica::new(clock.now(), config, events);
         let catalog = catalog.map_err(|_| DaemonError::Misfit(common.state_dir.clone()))?;
         let stop = listen_for_prompt_shutdown().map_err(DaemonError::System)?;
         let mut tasks = start_upkeep(options, &credentials, address).await;
-        let place = ReplicaPlace {
+        let replica_addresses = ReplicaPlace {
             node: catalog.id(),
             local: address,
             given: options.advertise.clone(),
         };
-        let moves = keep_addresses_current(place, Arc::clone(&credentials));
-        tasks.spawn("addresses", moves);
+        let address_updater = keep_addresses_current(replica_addresses, Arc::clone(&credentials));
+        tasks.spawn("addresses", address_updater);
         if !join.is_empty() {
             let client = CatalogClient::new(join, Arc::clone(&credentials));
-            let own = Member {
+            let this_member = Member {
                 node: catalog.id(),
                 peer: credentials.peer().clone(),
                 addresses,
             };
-            tasks.spawn("joiner", join_catalog(client, own));
+            tasks.spawn("joiner", join_catalog(client, this_member));
         }
         let (requests, local_requests) = mpsc::channel(LOCAL_REQUESTS_MAX);
         if let Some(http) = options.http {
@@ -114,7 +113,7 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         let setup = ReplicaResources {
             clock,
             credentials,
-            journal: (Box::new(journal), next),
+            journal: (Box::new(journal), next_lsn),
             listener,
             local_requests,
             stop,
@@ -166,7 +165,8 @@ fn report_halt(halt: HaltReason) -> Result<(), DaemonError> {
     }
 }
 
-/// Returns the addresses of the catalog that a replica joins; none if it founds one or has joined before. It listens at `port`.
+/// Returns the addresses of the catalog that this replica should join. The list is empty if it
+/// creates a new catalog or is already a member. `port` is this replica's listening port.
 async fn find_others(
     options: &CatalogOptions,
     is_new: bool,
@@ -186,13 +186,14 @@ async fn find_others(
             others.push(text.clone());
         }
     }
-    let mut is_answered = others.is_empty();
+    let mut may_create_catalog = others.is_empty();
     for other in &others {
         let client = CatalogClient::of_replica(vec![other.clone()], Arc::clone(credentials));
         let status = client.status(FIND_TIMEOUT).await;
         client.close().await;
-        is_answered |= status.is_ok();
-        // A replica without voters is itself waiting to be added to a catalog.
+        may_create_catalog |= status.is_ok();
+        // Only join a replica that knows some voters. Any other replica is itself waiting to be
+        // added to a catalog.
         if status.is_ok_and(|status| !status.voters.is_empty()) {
             tracing::warn!(
                 at = other,
@@ -201,43 +202,43 @@ async fn find_others(
             return Ok(others);
         }
     }
-    if is_answered {
+    if may_create_catalog {
         Ok(Vec::new())
     } else {
         Err(DaemonError::CatalogUnreachable(others.join(", ")))
     }
 }
 
-fn replica_config(credentials: &Credentials, next: Lsn, role: InitialRole) -> Config {
+fn replica_config(credentials: &Credentials, next_lsn: Lsn, role: InitialRole) -> Config {
     Config {
         new_storage: NewStorage {
-            // Zero is reserved.
+            // Node id 0 is reserved.
             node: NodeId(state::random_number().max(1)),
             role,
         },
         peer: credentials.peer().clone(),
         seed: state::random_number(),
         process_run: state::random_number(),
-        last_lsn: Lsn(next.0 - 1),
+        last_lsn: Lsn(next_lsn.0 - 1),
         compact_entries: COMPACT_ENTRIES,
     }
 }
 
-/// Joins the catalog: first as a learner, then as a voter. Replaces the previous storage of the same identity, if its
-/// disk was lost.
-async fn join_catalog(client: CatalogClient, own: Member) {
+/// Joins the catalog, first as a learner and then as a voter. If a voter with the same identity
+/// exists because this replica lost its disk, replaces that voter.
+async fn join_catalog(client: CatalogClient, this_member: Member) {
     let mut logged_error = None;
     loop {
-        match join_step(&client, &own).await {
+        match join_step(&client, &this_member).await {
             Ok(JoinStep::Voter) => {
                 tracing::info!("this replica is a member of the catalog");
                 return;
             }
             Ok(JoinStep::Progressed) => logged_error = None,
-            Err(why) => {
-                if logged_error.as_ref() != Some(&why) {
-                    tracing::info!(%why, "not yet a member of the catalog; trying again");
-                    logged_error = Some(why);
+            Err(error) => {
+                if logged_error.as_ref() != Some(&error) {
+                    tracing::info!(why = %error, "not yet a member of the catalog; trying again");
+                    logged_error = Some(error);
                 }
             }
         }
@@ -245,20 +246,20 @@ async fn join_catalog(client: CatalogClient, own: Member) {
     }
 }
 
-/// The progress of joining.
+/// The result of one `join_step`.
 enum JoinStep {
     Progressed,
     Voter,
 }
 
-async fn join_step(client: &CatalogClient, own: &Member) -> Result<JoinStep, CatalogError> {
+async fn join_step(client: &CatalogClient, this_member: &Member) -> Result<JoinStep, CatalogError> {
     let status = client.status(JOIN_STEP_TIMEOUT).await?;
-    if status.voters.contains(&own.node) {
+    if status.voters.contains(&this_member.node) {
         return Ok(JoinStep::Voter);
     }
-    if !status.learners.contains(&own.node) {
+    if !status.learners.contains(&this_member.node) {
         client
-            .change_membership(MembershipChange::AddLearner(own.clone()), JOIN_STEP_TIMEOUT)
+            .change_membership(MembershipChange::AddLearner(this_member.clone()), JOIN_STEP_TIMEOUT)
             .await?;
         return Ok(JoinStep::Progressed);
     }
@@ -269,30 +270,30 @@ async fn join_step(client: &CatalogClient, own: &Member) -> Result<JoinStep, Cat
     let (members, _) = client
         .list(&filter, Freshness::Linearizable, JOIN_STEP_TIMEOUT)
         .await?;
-    let older = members.iter().find_map(|named| {
-        let Value::Member(member) = &named.item.value else {
+    let predecessor = members.iter().find_map(|entry| {
+        let Value::Member(member) = &entry.item.value else {
             return None;
         };
-        let is_older = member.peer == own.peer && status.voters.contains(&member.node);
-        is_older.then_some(member.node)
+        let is_predecessor = member.peer == this_member.peer && status.voters.contains(&member.node);
+        is_predecessor.then_some(member.node)
     });
-    let new = own.node;
-    let change = older.map_or(MembershipChange::Promote(new), |old| {
+    let new = this_member.node;
+    let change = predecessor.map_or(MembershipChange::Promote(new), |old| {
         MembershipChange::Replace { old, new }
     });
     client.change_membership(change, JOIN_STEP_TIMEOUT).await?;
     Ok(JoinStep::Progressed)
 }
 
-/// The default port, as in the Work Queue family.
+/// The catalog's default port, the same as Work Queue's.
 pub const CATALOG_PORT: u16 = 9097;
-/// Entries after which a snapshot replaces them: some seconds of full load.
+/// Number of log entries after which a snapshot is taken: a few seconds' worth at full load.
 const COMPACT_ENTRIES: u64 = 10_000;
-/// Queued requests from within this process.
+/// Maximum number of queued requests from within this process.
 const LOCAL_REQUESTS_MAX: usize = 64;
-/// The pause between steps of joining.
+/// Delay between calls to `join_step`.
 const JOIN_PAUSE: Duration = Duration::from_millis(200);
-/// How long a replica may take to say whether it is a part of a catalog.
+/// Time limit for another replica to report whether it belongs to a catalog.
 const FIND_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time limit of one step of joining.
+/// Time limit for each request in `join_step`.
 const JOIN_STEP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -22,22 +22,23 @@ pub(super) struct OpenedState<E> {
     /// this one.
     pub compacted: Lsn,
     pub events: Vec<E>,
-    /// Tells whether another process has taken the journal.
+    /// Detects when another process takes over the journal's lock.
     pub lock: LockWatch,
 }
 
-/// How long a journal is kept.
+/// How long a journal keeps old records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum JournalHistory {
-    /// Only as long as the state needs it.
+    /// Compaction drops records once the state no longer needs them.
     Compacted,
-    /// As `Compacted`, but this file, which has the history of dropped records, is made durable first.
+    /// Like `Compacted`, but first syncs the given file, which preserves the history of the dropped
+    /// records.
     CompactedAfterSync(PathBuf),
-    /// As long as the process lives: it serves one command.
+    /// Records are never dropped. Used by a process that serves only one command.
     Whole,
 }
 
-/// Opens the journal of a daemon, and compacts it from now on.
+/// Opens a daemon's journal, with background compaction as `history` specifies.
 pub(super) fn open_state<S: RecordedState>(
     dir: &Path,
     history: JournalHistory,
@@ -69,7 +70,7 @@ pub(super) fn open_state<S: RecordedState>(
 #[derive(Debug)]
 pub(super) struct CompactingJournal<S> {
     journal: Journal,
-    /// The length at which the next compaction begins.
+    /// Journal size in bytes at which the next compaction starts.
     compact_at: u64,
     running: Option<JoinHandle<Result<CompactedRecords, JournalError>>>,
     /// A file that is synced before records are dropped.
@@ -78,17 +79,17 @@ pub(super) struct CompactingJournal<S> {
 }
 
 impl<S: RecordedState> CompactingJournal<S> {
-    pub(super) fn new(journal: Journal, synced_first: Option<PathBuf>) -> Self {
+    pub(super) fn new(journal: Journal, history_file: Option<PathBuf>) -> Self {
         Self {
             journal,
             compact_at: COMPACTED_BYTES_MIN,
             running: None,
-            synced_first,
+            synced_first: history_file,
             state: PhantomData,
         }
     }
 
-    /// Returns the last durable record.
+    /// Returns the sequence number of the last durable record.
     pub(super) fn durable(&self) -> Lsn {
         self.journal.durable()
     }
@@ -102,24 +103,24 @@ impl<S: RecordedState> CompactingJournal<S> {
         self.journal.replace(records, last)
     }
 
-    /// Begins a compaction. If that fails, the journal goes on as it is.
+    /// Starts a compaction thread. On failure, keeps the journal unchanged and retries later.
     fn begin(&mut self) {
-        let synced_first = self.synced_first.clone();
-        let begun = self.journal.begin_compaction().and_then(|compaction| {
+        let history_file = self.synced_first.clone();
+        let spawn_result = self.journal.begin_compaction().and_then(|compaction| {
             let thread = thread::Builder::new().name("compaction".to_owned());
             Ok(thread.spawn(move || {
-                let compacted = compact::<S>(compaction, synced_first.as_deref());
+                let compacted = compact::<S>(compaction, history_file.as_deref());
                 muster_transport::memory::release_freed();
                 compacted
             })?)
         });
-        match begun {
+        match spawn_result {
             Ok(thread) => self.running = Some(thread),
             Err(error) => self.postpone(&error),
         }
     }
 
-    /// Ends a compaction whose thread has ended.
+    /// Joins the compaction thread and installs its result.
     fn finish(&mut self, thread: JoinHandle<Result<CompactedRecords, JournalError>>) {
         let before = self.journal.live_bytes();
         let compacted = thread.join().unwrap_or_else(|_| {
@@ -173,7 +174,8 @@ impl<S: RecordedState> JournalBackend for CompactingJournal<S> {
 impl<S> Drop for CompactingJournal<S> {
     fn drop(&mut self) {
         if let Some(thread) = self.running.take() {
-            // The thread must not write to the directory after the lock is released.
+            // Wait for the thread, so that it cannot write to the directory after the lock is
+            // released.
             let _ = thread.join();
         }
     }
@@ -182,15 +184,15 @@ impl<S> Drop for CompactingJournal<S> {
 /// Reads all records of a journal, and writes a smaller, equivalent set of records.
 fn compact<S: RecordedState>(
     compaction: Compaction,
-    synced_first: Option<&Path>,
+    history_file: Option<&Path>,
 ) -> Result<CompactedRecords, JournalError> {
     let mut state = S::default();
-    let mut unknown = None;
+    let mut decode_error = None;
     compaction.read(|bytes| match S::Record::decode(bytes) {
         Ok(record) => state.apply(&record),
-        Err(error) => unknown = Some(error),
+        Err(error) => decode_error = Some(error),
     })?;
-    if let Some(error) = unknown {
+    if let Some(error) = decode_error {
         // Every record was decoded at startup or written since, so this is a bug. Keep the journal
         // unchanged.
         return Err(std::io::Error::other(error).into());
@@ -205,7 +207,7 @@ fn compact<S: RecordedState>(
     compaction.write(records)
 }
 
-/// A journal shorter than this is left alone: it is read in a few milliseconds.
+/// Minimum journal size for compaction. A smaller journal can be read in a few milliseconds.
 const COMPACTED_BYTES_MIN: u64 = 3 << 20;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Registers daemons in the catalog, and finds parents there.
+//! Registers daemons in the catalog, and looks up their parents: the masters or foremen that they
+//! connect to for tasks.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,7 +23,7 @@ use crate::catalog::watch::{KnownItems, watch_items};
 use crate::catalog::{CatalogClient, NamePattern};
 use crate::driver::{AddressBook, ExpectedSites, Parent, Parents};
 
-/// A daemon's use of the catalog while it runs.
+/// The background tasks that maintain a daemon's registration and watch the catalog.
 #[derive(Debug, Default)]
 pub(super) struct CatalogSession {
     register_tasks: Tasks,
@@ -32,28 +33,29 @@ pub(super) struct CatalogSession {
 }
 
 impl CatalogSession {
-    /// Registers `value` under `key`, and later values that the returned sender is given.
+    /// Registers `value` under `key`. Values sent through the returned sender update the
+    /// registration.
     pub(super) fn announce(
         &mut self,
         client: &CatalogClient,
         key: Key,
         claim: Option<Claim>,
         value: Value,
-        own: OwnAddresses,
+        own_addresses: OwnAddresses,
     ) -> watch::Sender<Value> {
         let (sender, values) = watch::channel(value);
         self.register_tasks.spawn(
             "announcer",
-            keep_registered(client.clone(), key, claim, values, Some(own)),
+            keep_registered(client.clone(), key, claim, values, Some(own_addresses)),
         );
         self.values = Some(sender.clone());
         sender
     }
 
-    /// Keeps the replicas in `book` current.
+    /// Keeps the catalog's replica addresses in `book` up to date.
     pub(super) fn follow_members(&mut self, client: &CatalogClient, book: AddressBook) {
         let mut members = client.follow_members();
-        // The client may have listed them already.
+        // Process the current value too, because the client may have fetched the members already.
         members.mark_changed();
         self.watch_tasks.spawn("members", async move {
             while members.changed().await.is_ok() {
@@ -62,19 +64,19 @@ impl CatalogSession {
         });
     }
 
-    /// Keeps in `book` the sites that should have a link to a master.
+    /// Starts a task that records in `book` which sites should be connected to this master.
     pub(super) fn expect_sites(
         &mut self,
         client: &CatalogClient,
-        own: OwnAddresses,
+        own_addresses: OwnAddresses,
         book: AddressBook,
     ) {
         let foremen = self.known(client, KeyKind::Foreman);
         self.watch_tasks
-            .spawn("expected sites", expect_sites(foremen, own, book));
+            .spawn("expected sites", expect_sites(foremen, own_addresses, book));
     }
 
-    /// Ends all tasks. A registration is removed if the catalog answers in time.
+    /// Stops all tasks, and removes the registration if the catalog answers in time.
     pub(super) async fn leave(mut self) {
         self.watch_tasks.stop().await;
         drop(self.values.take());
@@ -83,32 +85,32 @@ impl CatalogSession {
             .ok();
     }
 
-    /// Finds masters for a foreman, in addition to the `given` parents.
+    /// Finds masters for a foreman, in addition to the `configured` parents.
     pub(super) fn find_masters(
         &mut self,
         client: &CatalogClient,
         projects: NamePattern,
-        given: Vec<Parent>,
+        configured: Vec<Parent>,
     ) -> Parents {
-        let (wanted, parents) = watch::channel(given.clone());
-        let (known, mut news) = watch::channel(KnownItems::None);
+        let (selected_parents, parents) = watch::channel(configured.clone());
+        let (catalog_items, mut updates) = watch::channel(KnownItems::None);
         self.watch_tasks.spawn(
             "seeker",
-            watch_items(client.clone(), KeyKind::Project, known),
+            watch_items(client.clone(), KeyKind::Project, catalog_items),
         );
         self.watch_tasks.spawn("finder", async move {
-            while news.changed().await.is_ok() {
+            while updates.changed().await.is_ok() {
                 let matching: Vec<Item> = {
-                    let known = news.borrow_and_update();
-                    let named = known.iter().flatten();
-                    let named = named.filter(|(name, _)| projects.matches(name));
-                    named.map(|(_, item)| item.clone()).collect()
+                    let catalog_items = updates.borrow_and_update();
+                    let entries = catalog_items.iter().flatten();
+                    let entries = entries.filter(|(name, _)| projects.matches(name));
+                    entries.map(|(_, item)| item.clone()).collect()
                 };
-                let mut all = given.clone();
+                let mut all = configured.clone();
                 for item in &matching {
                     all.extend(parent_of(item).await);
                 }
-                wanted.send_if_modified(|wanted| replace(wanted, all));
+                selected_parents.send_if_modified(|selected_parents| replace(selected_parents, all));
             }
         });
         Parents {
@@ -120,8 +122,8 @@ impl CatalogSession {
         }
     }
 
-    /// Finds one parent for a worker: a foreman of its site, or else a master of a matching project. `idle` says when
-    /// the worker may change from a master to a foreman.
+    /// Finds one parent for a worker: a foreman at its site, or else the master of a matching
+    /// project. The worker switches from a master to a foreman only while `idle` is true.
     pub(super) fn find_parent(
         &mut self,
         client: &CatalogClient,
@@ -129,7 +131,7 @@ impl CatalogSession {
         site: String,
         idle: watch::Receiver<bool>,
     ) -> Parents {
-        let (wanted, parents) = watch::channel(Vec::new());
+        let (selected_parents, parents) = watch::channel(Vec::new());
         let linked = watch::Sender::new(BTreeSet::new());
         let parent_search = ParentSearch {
             site,
@@ -143,7 +145,7 @@ impl CatalogSession {
             unlinked_since: None,
             avoided: None,
         };
-        self.watch_tasks.spawn("finder", parent_search.run(wanted));
+        self.watch_tasks.spawn("finder", parent_search.run(selected_parents));
         Parents {
             wanted: parents,
             closes_unwanted: true,
@@ -153,16 +155,16 @@ impl CatalogSession {
         }
     }
 
-    /// Returns the items of a kind, as the catalog has them.
+    /// Starts watching the catalog's entries of the given kind.
     pub(super) fn known(
         &mut self,
         client: &CatalogClient,
         kind: KeyKind,
     ) -> watch::Receiver<KnownItems> {
-        let (known, news) = watch::channel(KnownItems::None);
+        let (catalog_items, updates) = watch::channel(KnownItems::None);
         self.watch_tasks
-            .spawn("seeker", watch_items(client.clone(), kind, known));
-        news
+            .spawn("seeker", watch_items(client.clone(), kind, catalog_items));
+        updates
     }
 }
 
@@ -176,22 +178,23 @@ struct ParentSearch {
     linked: watch::Receiver<BTreeSet<Peer>>,
     idle: watch::Receiver<bool>,
     clock: Clock,
-    /// The time since which the chosen parent is not linked.
+    /// When the chosen parent was first seen to be disconnected.
     unlinked_since: Option<Time>,
-    /// A parent that could not be reached, when, and at which addresses.
+    /// An unreachable parent to skip, with the time when it was abandoned and its addresses at that
+    /// time.
     avoided: Option<(Peer, Time, Vec<String>)>,
 }
 
 impl ParentSearch {
-    /// Keeps one parent as long as it is linked or registered, and then chooses another. An idle worker changes from a
-    /// master to a foreman of its site.
-    async fn run(mut self, wanted: watch::Sender<Vec<Parent>>) {
+    /// Keeps the chosen parent for as long as it is connected or registered, and then chooses
+    /// another. An idle worker switches from a master to a foreman at its site.
+    async fn run(mut self, selected_parents: watch::Sender<Vec<Parent>>) {
         loop {
-            let chosen = wanted.borrow().first().cloned();
+            let chosen = selected_parents.borrow().first().cloned();
             self.give_up_unreachable(chosen.as_ref());
             match chosen {
                 Some(chosen) if self.is_available(&chosen) && !self.should_switch(&chosen) => {
-                    self.refresh(&wanted).await;
+                    self.refresh(&selected_parents).await;
                 }
                 Some(_) | None => {
                     let choice = self.choose_foreman().or_else(|| self.choose_master());
@@ -200,7 +203,7 @@ impl ParentSearch {
                         None => None,
                     };
                     let parent = parent.into_iter().collect();
-                    wanted.send_if_modified(|wanted| replace(wanted, parent));
+                    selected_parents.send_if_modified(|selected_parents| replace(selected_parents, parent));
                 }
             }
             let is_searching = self.linked.borrow().is_empty();
@@ -228,9 +231,9 @@ impl ParentSearch {
         is_master && *self.idle.borrow() && self.choose_foreman().is_some()
     }
 
-    /// Follows the chosen parent to another address.
-    async fn refresh(&self, wanted: &watch::Sender<Vec<Parent>>) {
-        let chosen = wanted
+    /// Updates the chosen parent's addresses from the catalog.
+    async fn refresh(&self, selected_parents: &watch::Sender<Vec<Parent>>) {
+        let chosen = selected_parents
             .borrow()
             .first()
             .and_then(|chosen| chosen.peer.clone());
@@ -238,7 +241,7 @@ impl ParentSearch {
         if let Some(item) = item
             && let Some(parent) = parent_of(&item).await
         {
-            wanted.send_if_modified(|wanted| replace(wanted, vec![parent]));
+            selected_parents.send_if_modified(|selected_parents| replace(selected_parents, vec![parent]));
         }
     }
 
@@ -246,9 +249,9 @@ impl ParentSearch {
     fn give_up_unreachable(&mut self, chosen: Option<&Parent>) {
         let now = self.clock.now();
         let chosen = chosen.and_then(|chosen| chosen.peer.as_ref());
-        let unlinked_since = chosen.filter(|peer| !self.linked.borrow().contains(peer));
-        self.unlinked_since = unlinked_since.and(self.unlinked_since.or(Some(now)));
-        if let (Some(peer), Some(since)) = (unlinked_since, self.unlinked_since)
+        let unlinked_peer = chosen.filter(|peer| !self.linked.borrow().contains(peer));
+        self.unlinked_since = unlinked_peer.and(self.unlinked_since.or(Some(now)));
+        if let (Some(peer), Some(since)) = (unlinked_peer, self.unlinked_since)
             && now.since(since) > UNREACHABLE_AFTER
         {
             self.avoided = Some((peer.clone(), now, self.addresses_of(peer)));
@@ -260,7 +263,8 @@ impl ParentSearch {
 
     fn is_avoided(&self, peer: &Peer) -> bool {
         let avoided = self.avoided.as_ref();
-        // A standby that has taken over is the same peer.
+        // Compare the addresses too, because a standby that takes over has the same identity and
+        // should not be avoided.
         avoided.is_some_and(|(avoided, _, addresses)| {
             avoided == peer && *addresses == self.addresses_of(peer)
         })
@@ -283,7 +287,7 @@ impl ParentSearch {
     }
 
     fn item_of(&self, peer: &Peer) -> Option<Item> {
-        let known = match peer.role {
+        let catalog_items = match peer.role {
             Role::Foreman => &self.foremen,
             Role::Master
             | Role::Worker
@@ -292,25 +296,25 @@ impl ParentSearch {
             | Role::Submitter
             | Role::Observer => &self.masters,
         };
-        let known = known.borrow();
-        let mut items = known.iter().flatten().map(|(_, item)| item);
+        let catalog_items = catalog_items.borrow();
+        let mut items = catalog_items.iter().flatten().map(|(_, item)| item);
         items.find(|item| item.owner == *peer).cloned()
     }
 
-    /// Chooses a foreman of the site, with a preference for few workers.
+    /// Chooses a random foreman at this site, preferring foremen with few workers.
     fn choose_foreman(&self) -> Option<Item> {
-        let known = self.foremen.borrow();
-        let is_of_site = |name: &str| {
+        let catalog_items = self.foremen.borrow();
+        let is_local = |name: &str| {
             name.split_once('/')
                 .is_some_and(|(site, _)| site == self.site)
         };
-        let of_site = known
+        let local_foremen = catalog_items
             .iter()
             .flatten()
-            .filter(|(name, item)| is_of_site(name) && !self.is_avoided(&item.owner));
-        choose_weighted(of_site.map(|(_, item)| {
-            let workers = if let Value::Foreman(place) = &item.value {
-                u64::from(place.workers)
+            .filter(|(name, item)| is_local(name) && !self.is_avoided(&item.owner));
+        choose_weighted(local_foremen.map(|(_, item)| {
+            let workers = if let Value::Foreman(foreman) = &item.value {
+                u64::from(foreman.workers)
             } else {
                 0
             };
@@ -318,9 +322,10 @@ impl ParentSearch {
         }))
     }
 
-    /// Chooses a master of a matching project, with a preference for many waiting tasks and a large weight.
+    /// Chooses the master of a random matching project, preferring projects with many waiting tasks
+    /// and a high weight.
     fn choose_master(&self) -> Option<Item> {
-        let known = self.masters.borrow();
+        let catalog_items = self.masters.borrow();
         let weights = self.weights.borrow();
         let weight = |name: &str| {
             let item = weights.as_ref().and_then(|weights| weights.get(name));
@@ -330,17 +335,17 @@ impl ParentSearch {
                 DEFAULT_WEIGHT
             }
         };
-        let matching = known
+        let matching = catalog_items
             .iter()
             .flatten()
             .filter(|(name, item)| self.projects.matches(name) && !self.is_avoided(&item.owner));
         choose_weighted(matching.map(|(name, item)| {
-            let wanted = if let Value::Project(project) = &item.value {
+            let demand = if let Value::Project(project) = &item.value {
                 u64::from(project.wanted)
             } else {
                 0
             };
-            (weight(name) * (wanted + 1), item)
+            (weight(name) * (demand + 1), item)
         }))
     }
 }
@@ -349,29 +354,29 @@ impl ParentSearch {
 fn choose_weighted<'a>(choices: impl Iterator<Item = (u64, &'a Item)>) -> Option<Item> {
     let choices: Vec<(u64, &Item)> = choices.map(|(share, item)| (share.max(1), item)).collect();
     let sum: u64 = choices.iter().map(|(share, _)| share).sum();
-    let mut at = state::random_number() % sum.max(1);
+    let mut remaining = state::random_number() % sum.max(1);
     for (share, item) in &choices {
-        match at.checked_sub(*share) {
-            Some(rest) => at = rest,
+        match remaining.checked_sub(*share) {
+            Some(rest) => remaining = rest,
             None => return Some((*item).clone()),
         }
     }
     None
 }
 
-/// Replaces a list. Returns false if nothing has changed.
+/// Replaces `list` and returns whether it changed.
 fn replace(list: &mut Vec<Parent>, other: Vec<Parent>) -> bool {
     let is_new = *list != other;
     *list = other;
     is_new
 }
 
-/// Returns how to dial a registered master or foreman; `None` if it has no address, or if the owner of the entry has
-/// another role.
+/// Converts the catalog entry of a master or foreman to a `Parent`. Returns `None` if the entry has
+/// no address or its owner has the wrong role.
 async fn parent_of(item: &Item) -> Option<Parent> {
     let texts = match (&item.value, item.owner.role) {
         (Value::Project(project), Role::Master) => &project.addresses,
-        (Value::Foreman(place), Role::Foreman) => &place.addresses,
+        (Value::Foreman(foreman), Role::Foreman) => &foreman.addresses,
         (
             Value::Project(_)
             | Value::Foreman(_)
@@ -402,27 +407,28 @@ pub(super) async fn open(
     local: Option<SocketAddr>,
 ) -> (CatalogClient, OwnAddresses) {
     let client = CatalogClient::new(discovery.catalog.clone(), Arc::clone(credentials));
-    // Replicas pass on requests for certificates, and the list of trusted keys.
+    // Treat replicas as parents for credentials, because they forward certificate requests and the
+    // list of trusted keys.
     for address in resolve(&discovery.catalog).await {
         credentials.add_parent(address);
     }
-    let own = OwnAddresses::new(&discovery.advertise, local, &discovery.catalog, &client).await;
-    (client, own)
+    let own_addresses = OwnAddresses::new(&discovery.advertise, local, &discovery.catalog, &client).await;
+    (client, own_addresses)
 }
 
 /// Records in `book` which sites should have a link to the master.
 ///
 /// If the master is behind NAT, these are all sites that have been registered for a while.
 /// Otherwise, they are the sites that serve no project.
-async fn expect_sites(foremen: watch::Receiver<KnownItems>, own: OwnAddresses, book: AddressBook) {
-    let mut before = BTreeSet::new();
+async fn expect_sites(foremen: watch::Receiver<KnownItems>, own_addresses: OwnAddresses, book: AddressBook) {
+    let mut previous_sites = BTreeSet::new();
     loop {
         for _ in 0..EXPECT_TICKS {
             next_tick().await;
         }
-        let translated = own.translated();
-        let is_expected = |item: &Item| matches!(&item.value, Value::Foreman(site) if site.projects == 0 || translated.is_some());
-        let now: BTreeSet<String> = {
+        let nat_address = own_addresses.translated();
+        let is_expected = |item: &Item| matches!(&item.value, Value::Foreman(site) if site.projects == 0 || nat_address.is_some());
+        let current_sites: BTreeSet<String> = {
             let foremen = foremen.borrow();
             let items = foremen.iter().flatten().map(|(_, item)| item);
             items
@@ -431,25 +437,26 @@ async fn expect_sites(foremen: watch::Receiver<KnownItems>, own: OwnAddresses, b
                 .collect()
         };
         book.expected.send_replace(ExpectedSites {
-            sites: now.intersection(&before).cloned().collect(),
-            addresses: own.current(),
-            translated,
+            sites: current_sites.intersection(&previous_sites).cloned().collect(),
+            addresses: own_addresses.current(),
+            translated: nat_address,
         });
-        before = now;
+        previous_sites = current_sites;
     }
 }
 
-/// The ticks of four seconds for which a site is registered before a master expects its link.
+/// How long a site must be registered before a master expects it to connect, in four-second ticks.
 const EXPECT_TICKS: u32 = 2;
-/// The time that a daemon that shuts down waits until its registration is removed.
+/// How long shutdown waits for the registration to be removed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(800);
 /// The interval at which a worker without a parent searches again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The time after which a parent that is registered but not linked is given up: longer than a restart takes.
+/// How long a registered parent may stay disconnected before it is abandoned. This is longer than a
+/// restart takes.
 const UNREACHABLE_AFTER: Span = Span::secs(10);
 /// How long an unreachable parent is avoided.
 const AVOIDED_FOR: Span = Span::secs(300);
 /// A foreman's selection weight is this value divided by its worker count plus one.
 const WEIGHT_SCALE: u64 = 1 << 20;
-/// The weight of a project without one of its own.
+/// The weight of a project that has no configured weight.
 const DEFAULT_WEIGHT: u64 = 1_000;

@@ -1,10 +1,10 @@
 //! A master's event log: a JSON Lines file beside the journal that records when tasks were
 //! submitted, finished and retried.
 //!
-//! Each line carries the number of its journal record. After a crash, missing lines are regenerated
-//! from the journal, so the file needs a sync only before compaction drops records. Lines are
-//! dropped when the log exceeds its size or age limit. Load samples are downsampled and kept until
-//! they reach the age limit.
+//! Each line carries the sequence number (LSN) of the journal record that caused it. After a crash,
+//! missing lines are regenerated from the journal, so the file only needs a sync before compaction
+//! drops records. Old lines are dropped when the log exceeds its size or age limit. Load samples
+//! are downsampled instead, and kept until they reach the age limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -68,25 +68,24 @@ struct IndexedLine {
 impl IndexedLine {
     /// Returns the time of the event in milliseconds since 1970.
     fn at_ms(&self) -> Option<u64> {
-        let named = self.ended_ms.or(self.submitted_ms);
-        named.or(self.retried_ms).or(self.at_ms)
+        let task_time = self.ended_ms.or(self.submitted_ms);
+        task_time.or(self.retried_ms).or(self.at_ms)
     }
 }
 
-/// The event log.
 #[derive(Debug)]
 pub(super) struct EventLog {
     path: PathBuf,
     file: File,
-    /// The length of the file up to its last whole line.
+    /// Length of the file up to the end of its last complete line.
     bytes: u64,
     bytes_max: u64,
     /// The size at which the older half of the log is dropped. This is `bytes_max`, or more if the
-    /// disk was too full for the last copy.
+    /// last rewrite failed on a full disk.
     drop_at: u64,
     index: Index,
     summary: Summary,
-    /// The core time of the tasks that the file had when it was read.
+    /// Core time used by the tasks in the file, as of the last time the index was rebuilt.
     pub core_times: CoreTimes,
     /// Lines that could not be written yet.
     unwritten: Vec<u8>,
@@ -94,12 +93,13 @@ pub(super) struct EventLog {
     logged: Lsn,
     /// The finished tasks already logged for the record `logged`.
     logged_tasks: BTreeSet<TaskId>,
-    /// The sizes of pools as they were last logged, by site and name.
+    /// The last logged size of each pool, keyed by site and pool name.
     pools: BTreeMap<(String, String), PoolSize>,
 }
 
 impl EventLog {
-    /// Opens the log in a master's state directory, or creates it. Beyond `bytes_max`, its older half is dropped.
+    /// Opens or creates the log in a master's state directory. Whenever the log exceeds
+    /// `bytes_max`, its older half is dropped.
     pub(super) fn open(dir: &Path, bytes_max: u64) -> io::Result<EventLog> {
         let path = dir.join(FILE_NAME);
         let mut options = OpenOptions::new();
@@ -118,9 +118,9 @@ impl EventLog {
             logged_tasks: BTreeSet::new(),
             pools: BTreeMap::new(),
         };
-        let oldest = wall_ms().saturating_sub(AGE_MAX_MS);
-        if log.read_index()?.is_some_and(|first| first < oldest) {
-            let is_old = |_, at_ms: Option<u64>| at_ms.is_none_or(|at| at < oldest);
+        let cutoff_ms = wall_ms().saturating_sub(AGE_MAX_MS);
+        if log.read_index()?.is_some_and(|first| first < cutoff_ms) {
+            let is_old = |_, at_ms: Option<u64>| at_ms.is_none_or(|at| at < cutoff_ms);
             if let Err(error) = log.drop_lines(is_old) {
                 tracing::warn!(%error, "old lines of the event log cannot be removed");
             }
@@ -142,27 +142,28 @@ impl EventLog {
         let mut reader = BufReader::new(File::open(&self.path)?);
         let mut line = Vec::new();
         while reader.read_until(b'\n', &mut line)? > 0 {
-            // A host crash may leave garbage after the last complete line.
-            let Some(found) = parse(&line) else { break };
+            // Stop at the first invalid line, because a host crash may leave garbage at the end of
+            // the file.
+            let Some(parsed) = parse(&line) else { break };
             let start = self.bytes;
             self.bytes += line.len() as u64;
-            self.begin_record(Lsn(found.lsn));
-            first = first.or(found.at_ms());
-            match (found.event.as_str(), found.task, found.first, found.count) {
+            self.begin_record(Lsn(parsed.lsn));
+            first = first.or(parsed.at_ms());
+            match (parsed.event.as_str(), parsed.task, parsed.first, parsed.count) {
                 (TASK_ENDED, Some(task), ..) => {
                     self.index.add_ended(task, &(start..self.bytes));
                     self.logged_tasks.insert(task);
                     self.core_times
-                        .add(found.submitter.as_deref(), found.cores_milli, found.wall);
-                    if found.state == Some(TaskState::Failed) {
+                        .add(parsed.submitter.as_deref(), parsed.cores_milli, parsed.wall);
+                    if parsed.state == Some(TaskState::Failed) {
                         self.summary.add_line(&line);
-                    } else if found.state == Some(TaskState::Done) {
+                    } else if parsed.state == Some(TaskState::Done) {
                         self.summary.failures.add_success(task);
                     }
                 }
                 (LOAD_SAMPLED, ..) => self.summary.add_line(&line),
                 (TASKS_SUBMITTED, _, Some(first), Some(count)) => {
-                    self.index.add_submit(first, count, found.submitted_ms);
+                    self.index.add_submit(first, count, parsed.submitted_ms);
                 }
                 (POOL_CHANGED, ..) => {
                     if let Ok(Event::PoolChanged {
@@ -173,8 +174,8 @@ impl EventLog {
                     }
                 }
                 (TASKS_RETRIED, ..) => {
-                    self.index.add_retried(&found.tasks, found.retried_ms);
-                    self.summary.failures.add_retries(&found.tasks);
+                    self.index.add_retried(&parsed.tasks, parsed.retried_ms);
+                    self.summary.failures.add_retries(&parsed.tasks);
                 }
                 // The index does not need this event, which may come from a later release.
                 _ => {}
@@ -185,7 +186,7 @@ impl EventLog {
         Ok(first)
     }
 
-    /// Notes that the next lines belong to a record of the journal.
+    /// Marks the following lines as belonging to the journal record `lsn`.
     fn begin_record(&mut self, lsn: Lsn) {
         if self.logged != lsn {
             self.logged = lsn;
@@ -268,7 +269,7 @@ impl EventLog {
         self.append(lsn, &event);
     }
 
-    /// Adds the end of a task, unless the log has it.
+    /// Logs that a task has finished, unless that is already logged.
     fn append_ended(
         &mut self,
         lsn: u64,
@@ -285,7 +286,7 @@ impl EventLog {
         }
     }
 
-    /// Adds a sample, by the same clock as the other lines.
+    /// Logs a load sample, restamped with the wall clock that the other lines use.
     fn append_sample(&mut self, lsn: u64, sample: &LoadSample) {
         let sample = LoadSample {
             at_ms: wall_ms(),
@@ -297,14 +298,14 @@ impl EventLog {
 
     /// Adds a line for each pool whose size has changed.
     fn append_pools(&mut self, lsn: u64, pools: &[PoolSummary], at_ms: Option<u64>) {
-        let before = std::mem::take(&mut self.pools);
+        let old_sizes = std::mem::take(&mut self.pools);
         let sizes = pools
             .iter()
             .map(|pool| ((pool.site.clone(), pool.name.clone()), pool.size));
         let sizes: BTreeMap<_, _> = sizes.collect();
-        for key @ (site, pool) in before.keys().chain(sizes.keys()).collect::<BTreeSet<_>>() {
+        for key @ (site, pool) in old_sizes.keys().chain(sizes.keys()).collect::<BTreeSet<_>>() {
             let size = sizes.get(key).copied().unwrap_or_default();
-            if before.get(key).copied().unwrap_or_default() != size {
+            if old_sizes.get(key).copied().unwrap_or_default() != size {
                 self.append(
                     lsn,
                     &Event::PoolChanged {
@@ -319,7 +320,7 @@ impl EventLog {
         self.pools = sizes;
     }
 
-    /// Queues a line for the next write, and returns the position that it will have.
+    /// Buffers a line for the next write, and returns its future byte range in the file.
     fn append(&mut self, lsn: u64, event: &Event) -> Range<u64> {
         self.append_line(&Line {
             event,
@@ -335,7 +336,7 @@ impl EventLog {
         start..start + line.len() as u64
     }
 
-    /// Writes the lines that are not in the file.
+    /// Writes the buffered lines, and drops the older half of the log if it has grown too large.
     fn write(&mut self) -> io::Result<()> {
         if let Err(error) = self.file.write_all(&self.unwritten) {
             // Undo a partial write.
@@ -349,7 +350,8 @@ impl EventLog {
         self.bytes += self.unwritten.len() as u64;
         self.unwritten.clear();
         if self.bytes > self.drop_at {
-            // Avoid retrying on every line if the disk is too full for the copy.
+            // Raise the threshold first, so that a rewrite that fails on a full disk is not retried
+            // for every line.
             self.drop_at = self.bytes + self.bytes_max / 8;
             let half = self.bytes / 2;
             self.drop_lines(|offset, _| offset < half)?;
@@ -358,21 +360,22 @@ impl EventLog {
         Ok(())
     }
 
-    /// Rewrites the file without the lines for which `is_old` holds, given their offset and their time. The last line stays, because it says how far the log is.
+    /// Rewrites the file without the lines for which `is_old(offset, time)` is true. Always keeps
+    /// the last line, because it shows which journal record the log has reached.
     fn drop_lines(&mut self, is_old: impl Fn(u64, Option<u64>) -> bool) -> io::Result<()> {
         let new_path = self.path.with_extension("new");
-        let mut new = BufWriter::new(File::create(&new_path)?);
+        let mut writer = BufWriter::new(File::create(&new_path)?);
         let mut reader = BufReader::new(File::open(&self.path)?);
         let (mut line, mut offset) = (Vec::new(), 0);
-        let (mut dropped, oldest) = (LoadHistory::default(), wall_ms().saturating_sub(AGE_MAX_MS));
+        let (mut old_samples, cutoff_ms) = (LoadHistory::default(), wall_ms().saturating_sub(AGE_MAX_MS));
         while reader.read_until(b'\n', &mut line)? > 0 {
-            let found = parse(&line);
-            let at_ms = found.as_ref().and_then(IndexedLine::at_ms);
+            let parsed = parse(&line);
+            let at_ms = parsed.as_ref().and_then(IndexedLine::at_ms);
             let is_last = offset + line.len() as u64 == self.bytes;
             if is_last || !is_old(offset, at_ms) {
-                for sample in std::mem::take(&mut dropped).samples() {
+                for sample in std::mem::take(&mut old_samples).samples() {
                     let event = &Event::LoadSampled(sample.clone());
-                    new.write_all(
+                    writer.write_all(
                         to_line(&Line {
                             event,
                             work: None,
@@ -381,17 +384,17 @@ impl EventLog {
                         .as_bytes(),
                     )?;
                 }
-                new.write_all(&line)?;
-            } else if found.is_some_and(|found| found.event == LOAD_SAMPLED)
+                writer.write_all(&line)?;
+            } else if parsed.is_some_and(|parsed| parsed.event == LOAD_SAMPLED)
                 && let Ok(Event::LoadSampled(sample)) = serde_json::from_slice(&line)
-                && sample.at_ms >= oldest
+                && sample.at_ms >= cutoff_ms
             {
-                dropped.add(sample);
+                old_samples.add(sample);
             }
             offset += line.len() as u64;
             line.clear();
         }
-        new.into_inner()?.sync_all()?;
+        writer.into_inner()?.sync_all()?;
         fs::rename(&new_path, &self.path)?;
         self.file = OpenOptions::new()
             .read(true)
@@ -400,13 +403,13 @@ impl EventLog {
         self.read_index().map(drop)
     }
 
-    /// Returns the ended tasks from `first` to `last`, as many as are listed at once.
+    /// Returns the records of up to `LISTED_MAX` finished tasks with ids in `first..=last`.
     fn find(&self, first: TaskId, last: TaskId) -> io::Result<BTreeMap<TaskId, TaskRecord>> {
         let read = |line: Range<u64>| {
             let bytes = usize::try_from(line.end - line.start).map_err(io::Error::other)?;
             let mut text = vec![0; bytes];
             match line.start.checked_sub(self.bytes) {
-                // Not written yet.
+                // The line is still in the write buffer.
                 Some(start) => {
                     let start = usize::try_from(start).map_err(io::Error::other)?;
                     text.copy_from_slice(&self.unwritten[start..start + bytes]);
@@ -415,24 +418,24 @@ impl EventLog {
             }
             serde_json::from_slice(&text).map_err(io::Error::other)
         };
-        let found = self.index.ended(first..=last).take(LISTED_MAX);
-        found
+        let positions = self.index.ended(first..=last).take(LISTED_MAX);
+        positions
             .map(|(task, line)| Ok((task, self.index.complete(read(line)?))))
             .collect()
     }
 }
 
-/// Parses a whole line.
+/// Parses a line. Returns `None` if it is invalid or lacks its newline.
 fn parse(line: &[u8]) -> Option<IndexedLine> {
     let line = line.strip_suffix(b"\n")?;
     serde_json::from_slice(line).ok()
 }
 
-/// Returns a value as a line without control characters besides its end.
+/// Serialises a value as one JSON line whose only control character is the final newline.
 fn to_line(value: &impl Serialize) -> String {
     let json = serde_json::to_string(value).expect("plain data has a form in JSON");
-    // JSON only escapes control characters below the space. Most lines contain no other control
-    // characters.
+    // JSON only escapes control characters below 0x20, so replace the rest. Most lines have none,
+    // which a quick byte scan detects.
     if json.bytes().any(|byte| byte >= DELETE) {
         json.replace(char::is_control, "\u{fffd}") + "\n"
     } else {
@@ -440,23 +443,20 @@ fn to_line(value: &impl Serialize) -> String {
     }
 }
 
-/// The first control character that JSON does not escape. The others take two bytes, which are greater.
+/// The lowest control character that JSON does not escape. The others are encoded in UTF-8 as two
+/// bytes that are both greater than this value.
 const DELETE: u8 = 0x7f;
 /// The name of the file in a master's state directory.
 pub(super) const FILE_NAME: &str = "events.jsonl";
-/// The event of a task that has its outcome.
+/// This constant and the four below are values of a line's `event` field.
 const TASK_ENDED: &str = "task_ended";
-/// The event of tasks that were submitted.
 const TASKS_SUBMITTED: &str = "tasks_submitted";
-/// The event of failed tasks that run again.
 const TASKS_RETRIED: &str = "tasks_retried";
-/// The event of a pool that has more or fewer workers.
 const POOL_CHANGED: &str = "pool_changed";
-/// The event of a sample of the load.
 const LOAD_SAMPLED: &str = "load_sampled";
 /// The size of the log beyond which its older half is dropped.
 pub(super) const BYTES_MAX: u64 = 64 << 20;
-/// The most bytes buffered while the disk is full. A larger buffer is discarded.
+/// Maximum number of bytes buffered while the disk is full. A larger buffer is discarded.
 const UNWRITTEN_MAX: usize = 8 << 20;
 /// The age at which lines are dropped when a master starts.
 const AGE_MAX_MS: u64 = 90 * 24 * 60 * 60 * 1_000;
@@ -609,7 +609,7 @@ mod tests {
         log.append_sample(1, &sample);
         let (mut read, mut position) = (String::new(), LogPosition::default());
         log.add(&ended(1, 1..2), wall_ms()).expect("a disk");
-        let early = log.read_lines(position).expect("a file").end;
+        let early_position = log.read_lines(position).expect("a file").end;
 
         for task in 2..=400 {
             log.add(&ended(task, task..task + 1), wall_ms())
@@ -622,7 +622,7 @@ mod tests {
 
         assert_eq!(read.lines().count(), 401);
         assert!(found(&log)[0] > 200);
-        assert!(log.read_lines(early).expect("a file").is_restart);
+        assert!(log.read_lines(early_position).expect("a file").is_restart);
         let reopened = EventLog::open(dir.path(), 20_000).expect("a log");
         let samples = reopened.summary.history.samples();
         assert_eq!(samples.len(), 1);

@@ -1,4 +1,5 @@
-//! Runs a foreman.
+//! Starts a foreman: opens its journal and store, follows the site's rules, and runs the event
+//! loop.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,10 +32,8 @@ use crate::driver::{
 use crate::pools::{OwnPools, PoolParent};
 use crate::storage::{DataOffer, SiteStorage};
 
-/// Options of a foreman.
 #[derive(Clone, Debug)]
 pub struct ForemanOptions {
-    /// Options of every daemon.
     pub common: DaemonOptions,
     /// Whether to log who ran which task at the site.
     pub keeps_task_log: bool,
@@ -43,20 +42,20 @@ pub struct ForemanOptions {
     pub site: String,
     /// Defaults to the previous name, or a name derived from the host name.
     pub name: Option<String>,
-    /// The masters and foremen that it always takes work from.
+    /// Masters and foremen that this foreman always takes work from.
     pub parents: Vec<GivenAddress>,
-    /// The catalog in which it registers, and the projects whose masters it finds there, if any.
-    /// Without replicas, it waits until a parent tells it of a catalog.
+    /// The catalog to register in and, optionally, the projects whose masters to look up there. If
+    /// no replicas are given, the foreman waits until a parent announces a catalog.
     pub discovery: Option<(Discovery, Option<NamePattern>)>,
-    /// Bytes of its cache beyond what running and waiting tasks need.
+    /// Maximum cache size, not counting files that running and waiting tasks need.
     pub cache_bytes_max: u64,
-    /// The source of large files that have a URL.
+    /// Where to fetch large files that have a URL.
     pub urls: UrlPolicy,
-    /// What the site allows.
+    /// The site's rules, which may change at runtime.
     pub rules: crate::site_rules::RulesWatch,
-    /// The data that it offers, by name.
+    /// The data on the site's storage that the foreman offers to tasks, by name.
     pub data: BTreeMap<String, DataOffer>,
-    /// Where the foreman's pools are, if it manages any.
+    /// The location of the worker pools that this foreman manages, if any.
     pub pools: Option<PoolParent>,
 }
 
@@ -66,9 +65,9 @@ const LOCAL_INPUTS_MAX: usize = 16;
 /// A site's rules, which masters cannot override.
 #[derive(Clone, Debug, Default)]
 pub struct ForemanRules {
-    /// Limits on its workers and tasks.
+    /// Limits on the site's workers and tasks.
     pub site: SiteRules,
-    /// The projects that it serves.
+    /// Which projects the site serves.
     pub projects: ProjectRules,
 }
 
@@ -89,27 +88,27 @@ fn follow_rules(
     project_rules
 }
 
-/// Tells the foreman of new rules, and of new weights in the catalog.
+/// Forwards changes in the site's rules and in the catalog's project weights to the foreman.
 async fn pass_on_rules(
     mut rules: watch::Receiver<ForemanRules>,
     mut weights: watch::Receiver<KnownItems>,
     inputs: mpsc::Sender<ForemanInput>,
     projects: watch::Sender<ProjectRules>,
 ) {
-    let mut known = SiteRules::default();
+    let mut last_sent = SiteRules::default();
     let mut has_catalog = true;
     loop {
         let ForemanRules {
             mut site,
-            projects: projects_now,
+            projects: project_rules,
         } = rules.borrow_and_update().clone();
-        site.projects = projects_now.for_tasks();
-        projects.send_replace(projects_now);
-        let of_site = std::mem::take(&mut site.weights);
+        site.projects = project_rules.for_tasks();
+        projects.send_replace(project_rules);
+        let site_weights = std::mem::take(&mut site.weights);
         site.weights = weights_of(&weights.borrow_and_update());
-        site.weights.extend(of_site);
-        if site != known {
-            known.clone_from(&site);
+        site.weights.extend(site_weights);
+        if site != last_sent {
+            last_sent.clone_from(&site);
             if inputs.send(ForemanInput::Rules(site)).await.is_err() {
                 return;
             }
@@ -135,7 +134,7 @@ fn weights_of(items: &KnownItems) -> BTreeMap<String, u32> {
     weights.collect()
 }
 
-/// The source of a foreman's large files that have a URL.
+/// Where a foreman fetches large files that have a URL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum UrlPolicy {
     /// Download with `curl`, falling back to the parent.
@@ -186,12 +185,12 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         let (inputs, local_inputs) = mpsc::channel(LOCAL_INPUTS_MAX);
         let address = listener.map(|listener| listener.local_address());
         let credentials = Arc::new(credentials);
-        let (discovery, found) = ForemanDiscovery::start(options, &credentials, address);
+        let (discovery, channels) = ForemanDiscovery::start(options, &credentials, address);
         let FoundInCatalog {
             parents,
             observer,
             weights,
-        } = found;
+        } = channels;
         let project_rules =
             follow_rules(options.rules.clone(), weights, &mut tasks, inputs.clone());
         let effects = start_effects(options, &store, &credentials.peer().to_string(), inputs)?;
@@ -243,7 +242,7 @@ fn configure(foreman: Foreman, options: &ForemanOptions) -> Foreman {
     foreman.with_ledger(muster_transport::endpoint::link_timeout(), entries)
 }
 
-/// Opens the site's storage and its log, and starts its pools, for the foreman with this identity.
+/// Opens the site's storage and task log, and starts the foreman's pools.
 fn start_effects(
     options: &ForemanOptions,
     store: &Arc<muster_store::ContentStore>,
@@ -293,7 +292,8 @@ fn open_store(
     Ok((store, files))
 }
 
-/// Returns the foreman's certificate. If it has none, its parents or the keys issue one.
+/// Loads the foreman's certificate. If there is none, obtains one from a parent or from the local
+/// authority.
 fn load_identity(options: &ForemanOptions) -> Result<Credentials, DaemonError> {
     let wanted = state::WantedIdentity {
         role: Role::Foreman,

@@ -17,26 +17,26 @@ use crate::catalog::NamePattern;
 use crate::catalog::watch::KnownItems;
 use crate::driver::{AddressBook, Observer, Parent, Parents};
 
-/// The task that uses the catalog.
+/// Handle to the background task that talks to the catalog.
 pub(super) struct ForemanDiscovery {
     tasks: Tasks,
-    /// Dropped to end the task.
+    /// Dropping this sender stops the task.
     stop: oneshot::Sender<()>,
 }
 
-/// What a foreman's driver gets from the catalog, and gives to it.
+/// The channels between the catalog task and the foreman's driver.
 pub(super) struct FoundInCatalog {
     /// The configured parents, and the parents found in the catalog.
     pub parents: Parents,
     /// Updates the registration as the workers change.
     pub observer: Option<Observer<Foreman>>,
-    /// The weights of projects.
+    /// The project weights stored in the catalog.
     pub weights: watch::Receiver<KnownItems>,
 }
 
 /// The state of the task that talks to the catalog.
 struct CatalogUser {
-    /// The name of the registration.
+    /// The name to register, in the form `SITE/FOREMAN`.
     name: String,
     advertise: Vec<String>,
     projects: Option<NamePattern>,
@@ -56,14 +56,14 @@ impl ForemanDiscovery {
         local: Option<SocketAddr>,
     ) -> (ForemanDiscovery, FoundInCatalog) {
         let roles = [Role::Master, Role::Foreman];
-        let given = options
+        let configured_parents = options
             .parents
             .iter()
             .map(|address| Parent::named(address, &roles));
-        let (parents, wanted) = watch::channel(Vec::from_iter(given));
+        let (parents, wanted) = watch::channel(Vec::from_iter(configured_parents));
         let (weights, known_weights) = watch::channel(KnownItems::None);
         let ((stop, stopped), mut tasks) = (oneshot::channel(), Tasks::new());
-        let mut found = FoundInCatalog {
+        let mut channels = FoundInCatalog {
             parents: Parents {
                 wanted,
                 ..Parents::fixed(Vec::new())
@@ -74,15 +74,15 @@ impl ForemanDiscovery {
         if let Some((discovery, projects)) = &options.discovery {
             let (entries, entry) = watch::channel(describe(&SiteCapacity::default()));
             let describe = |foreman: &Foreman| describe(&foreman.capacity());
-            found.observer = Some(Observer::publishing(OBSERVE_INTERVAL, entries, describe));
-            found.parents.addresses = AddressBook::of_catalog(discovery.catalog.clone());
-            let user = CatalogUser {
+            channels.observer = Some(Observer::publishing(OBSERVE_INTERVAL, entries, describe));
+            channels.parents.addresses = AddressBook::of_catalog(discovery.catalog.clone());
+            let task = CatalogUser {
                 name: format!("{}/{}", options.site, credentials.peer().name),
                 advertise: discovery.advertise.clone(),
                 projects: projects.clone(),
                 credentials: Arc::clone(credentials),
                 local,
-                book: found.parents.addresses.clone(),
+                book: channels.parents.addresses.clone(),
                 entry,
                 parents,
                 weights,
@@ -91,15 +91,15 @@ impl ForemanDiscovery {
                 let mut session = CatalogSession::default();
                 tokio::select! {
                     _ = stopped => {}
-                    () = user.run(&mut session) => {}
+                    () = task.run(&mut session) => {}
                 }
                 session.leave().await;
             });
         }
-        (ForemanDiscovery { tasks, stop }, found)
+        (ForemanDiscovery { tasks, stop }, channels)
     }
 
-    /// Ends the task. The registration is removed if the catalog answers in time.
+    /// Stops the task, and removes the registration if the catalog answers in time.
     pub async fn leave(mut self) {
         drop(self.stop);
         self.tasks.join().await;
@@ -107,7 +107,8 @@ impl ForemanDiscovery {
 }
 
 impl CatalogUser {
-    /// Waits for a catalog, registers the foreman, and passes on changes in both directions.
+    /// Waits until a catalog is known and registers the foreman. Then keeps its entry up to date,
+    /// and forwards changes in masters and weights to the driver.
     async fn run(mut self, session: &mut CatalogSession) {
         let mut replicas = self.book.catalog.subscribe();
         let Ok(catalog) = replicas
@@ -121,23 +122,23 @@ impl CatalogUser {
             catalog,
             advertise: self.advertise,
         };
-        let (client, own) = discovery::open(&discovery, &self.credentials, self.local).await;
+        let (client, own_addresses) = discovery::open(&discovery, &self.credentials, self.local).await;
         let key = Key {
             kind: KeyKind::Foreman,
             name: self.name,
         };
         let entry = self.entry.borrow().clone();
-        let registered = session.announce(&client, key, None, entry, own);
+        let registration = session.announce(&client, key, None, entry, own_addresses);
         session.follow_members(&client, self.book);
-        let given = self.parents.borrow().clone();
+        let configured_parents = self.parents.borrow().clone();
         let mut masters = match self.projects {
-            Some(projects) => session.find_masters(&client, projects, given).wanted,
-            None => Parents::fixed(given).wanted,
+            Some(projects) => session.find_masters(&client, projects, configured_parents).wanted,
+            None => Parents::fixed(configured_parents).wanted,
         };
         let mut weights = session.known(&client, KeyKind::Weight);
         loop {
             tokio::select! {
-                Ok(()) = self.entry.changed() => drop(registered.send_replace(self.entry.borrow().clone())),
+                Ok(()) = self.entry.changed() => drop(registration.send_replace(self.entry.borrow().clone())),
                 Ok(()) = masters.changed() => drop(self.parents.send_replace(masters.borrow().clone())),
                 Ok(()) = weights.changed() => drop(self.weights.send_replace(weights.borrow().clone())),
                 else => return,
@@ -146,7 +147,7 @@ impl CatalogUser {
     }
 }
 
-/// Returns the entry of a foreman. Its registration adds the addresses.
+/// Builds the foreman's catalog entry. The addresses are filled in during registration.
 fn describe(capacity: &SiteCapacity) -> Value {
     Value::Foreman(SiteInfo {
         addresses: Vec::new(),

@@ -1,4 +1,5 @@
-//! Runs a master as the primary of its project.
+//! Runs a master as its project's primary: opens its state, checks in the catalog that no other
+//! master has replaced it, and runs the event loop.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -36,34 +37,33 @@ use crate::driver::{
     self, Acceptor, Copies, DriverConfig, DriverError, JournalBackend, Observer, Parents,
 };
 
-/// Options of a master.
 #[derive(Clone, Debug)]
 pub struct MasterOptions {
-    /// Options of every daemon.
     pub common: DaemonOptions,
-    /// The project whose queue it owns.
+    /// The project whose queue the master owns.
     pub project: String,
-    /// The file that holds its address for this user's commands, while it accepts connections.
+    /// The file in which the master publishes its address for this user's commands while it accepts
+    /// connections.
     pub register: Option<PathBuf>,
-    /// The addresses in this user's invitations. If empty, the host's addresses are used.
+    /// The addresses to put in invitations. If empty, the host's addresses are used.
     pub advertise: Vec<String>,
     pub keeps_event_log: bool,
-    /// The catalog in which it registers.
+    /// The catalog to register in.
     pub discovery: Option<Discovery>,
     pub start: MasterStart,
-    /// The limit of open tasks.
+    /// Limit on the number and size of unfinished tasks.
     pub open_max: QueueSize,
-    /// How long the tasks of a disconnected site stay there.
+    /// How long a disconnected site keeps its tasks.
     pub site_grace: super::SiteGrace,
-    /// Whether sites get reserves.
+    /// Whether sites get reserves: extra tasks that they may start while the master is unreachable.
     pub reserves: super::ReservePolicy,
     /// Disk space for delivered outputs that later tasks may need.
     pub output_cache_bytes: u64,
-    /// The counted resources that all tasks of the project share.
+    /// Countable resources, such as licences, that all of the project's tasks share.
     pub resources: muster_proto::counted::Counted,
 }
 
-/// The role in which a master is told to start.
+/// The role requested at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MasterStart {
     /// Resume the role recorded in the state directory.
@@ -74,13 +74,13 @@ pub enum MasterStart {
     Standby,
 }
 
-/// The reason why a process is the primary.
+/// How this process became the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PrimaryStart {
-    /// No other process is known to have a claim.
+    /// A normal start, with no known competitor for the role.
     Plain,
     TakeOver,
-    /// The catalog has recorded the process with this number.
+    /// Promoted from standby. Holds the process number that the catalog has recorded.
     Promoted(u64),
 }
 
@@ -103,7 +103,8 @@ pub(super) const RELATIONS: [(Role, Relation); 5] = [
     (Role::Observer, Relation::User),
 ];
 
-/// The file that tells this user's commands the master's address, host and state directory, while it accepts connections.
+/// A file from which this user's commands learn the master's address, host and state directory. It
+/// is removed on drop.
 #[derive(Debug)]
 struct AddressFile(Option<(PathBuf, String)>);
 
@@ -114,11 +115,12 @@ impl AddressFile {
     ) -> Result<AddressFile, DaemonError> {
         let (host, state_dir) = (state::host_name(), &options.common.state_dir);
         let dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.clone());
-        let given = options.advertise.join(",");
-        // The fourth line is for other hosts with the same home directory, the fifth for tokens.
+        let advertised = options.advertise.join(",");
+        // The fourth line lists addresses for other hosts that share the home directory. The fifth
+        // lists the addresses to put in join tokens.
         let text = |address| {
-            let outer = advertised_addresses(address, &[]).join(",");
-            format!("{address}\n{host}\n{}\n{outer}\n{given}\n", dir.display())
+            let external = advertised_addresses(address, &[]).join(",");
+            format!("{address}\n{host}\n{}\n{external}\n{advertised}\n", dir.display())
         };
         let entry = options.register.clone().zip(address.map(text));
         if let Some((path, text)) = &entry {
@@ -130,17 +132,18 @@ impl AddressFile {
 
 impl Drop for AddressFile {
     fn drop(&mut self) {
-        // Another master of the project may have replaced the entry, which must stay then.
+        // Only remove the file if it is unchanged, because another master of the project may have
+        // overwritten it.
         if let Some((path, text)) = &self.0
-            && fs::read_to_string(path).is_ok_and(|found| found == *text)
+            && fs::read_to_string(path).is_ok_and(|contents| contents == *text)
         {
             let _ = fs::remove_file(path);
         }
     }
 }
 
-/// Removes the address file that a killed primary with this state directory has left. Commands
-/// would otherwise take the standby for the primary.
+/// Removes the address file left behind by a killed primary that used this state directory.
+/// Otherwise commands would mistake the standby for the primary.
 pub(super) fn remove_stale_address(options: &MasterOptions) {
     if let Some(path) = &options.register
         && let (Ok(text), Ok(dir)) = (
@@ -153,7 +156,7 @@ pub(super) fn remove_stale_address(options: &MasterOptions) {
             .take(2)
             .eq([state::host_name(), dir.display().to_string()])
     {
-        // On failure, commands only take longer to find the primary.
+        // Ignore errors, because a stale file only makes commands take longer to find the primary.
         fs::remove_file(path).ok();
     }
 }
@@ -165,8 +168,8 @@ pub(super) async fn run_primary(
 ) -> Result<PrimaryEnd, DaemonError> {
     let (options, common) = (process.options, &process.options.common);
     let clock = Clock::start();
-    let mut known = open_state::<DurableState>(&common.state_dir, journal_history(options))?;
-    let role = open_role(options, start, &known.events)?;
+    let mut recovered = open_state::<DurableState>(&common.state_dir, journal_history(options))?;
+    let role = open_role(options, start, &recovered.events)?;
     let credentials = Arc::new(load_identity(options)?);
     let owner = state::project_owner(common)?;
     let (store, files) =
@@ -183,33 +186,34 @@ pub(super) async fn run_primary(
         catalog.as_ref(),
         clock,
         event_log.as_ref(),
-        &known,
+        &recovered,
     )
     .await?;
-    let events = std::mem::take(&mut known.events);
+    let events = std::mem::take(&mut recovered.events);
     let master = Master::new(clock.now(), config, files.iter().copied(), events);
     let digests = files.into_iter().map(|file| file.digest);
     store.distrust(digests.filter(|digest| !master.state().is_referenced(*digest)));
     let master = configure(master, clock, options, owner.clone(), event_log.as_ref());
     let primary = primary_config(options, &master, &config, &role);
-    // Embedded and single-command masters get a new id at each start.
-    let is_standing = process.kind == MasterKind::Daemon && options.register.is_some();
-    let recording = catalog.as_ref().filter(|_| is_standing);
-    if let Some(catalog) = recording {
+    // Only a long-running master keeps a primary record in the catalog, because embedded and
+    // single-command masters get a new id at each start.
+    let is_long_running = process.kind == MasterKind::Daemon && options.register.is_some();
+    let record_catalog = catalog.as_ref().filter(|_| is_long_running);
+    if let Some(catalog) = record_catalog {
         catalog.check_record(master.id(), &primary).await?;
     }
     let setup = PrimarySetup {
         common,
         clock,
         config: primary,
-        catalog: recording.map(|catalog| catalog.client.clone()),
+        catalog: record_catalog.map(|catalog| catalog.client.clone()),
         role,
         owner: &owner,
         store: &store,
         credentials: &credentials,
-        lock: known.lock,
+        lock: recovered.lock,
         is_stopping: process.is_stopping.clone(),
-        last: Lsn(known.journal.1.0 - 1),
+        last: Lsn(recovered.journal.1.0 - 1),
     };
     let (tasks, copies) = PrimaryTasks::start(setup, &master)?;
     let (mut session, mut observer) = (CatalogSession::default(), None);
@@ -222,7 +226,7 @@ pub(super) async fn run_primary(
     let opened = OpenedMaster {
         clock,
         credentials,
-        journal: known.journal,
+        journal: recovered.journal,
         store,
         event_log,
         acceptor,
@@ -246,7 +250,7 @@ struct OpenedMaster {
     addresses: driver::AddressBook,
 }
 
-/// Says that the master is ready, and runs its driver.
+/// Reports that the master is ready, and runs its driver.
 async fn serve(
     process: &mut RoleContext<'_>,
     master: Master,
@@ -267,9 +271,9 @@ async fn serve(
     let host_share = { common.share_dir.as_ref().zip(address) }
         .and_then(|(dir, address)| dir.register_master(&store, &credentials, address.port()));
     process.report(report_ready(common, &credentials, listener)?, address);
-    let (listed, local_inputs) = mpsc::channel(LISTS_MAX);
+    let (log_replies, local_inputs) = mpsc::channel(LISTS_MAX);
     let (effects, log_thread) =
-        EventLogHandle::start(opened.event_log, Disk::of(&common.state_dir), listed)
+        EventLogHandle::start(opened.event_log, Disk::of(&common.state_dir), log_replies)
             .map_err(DaemonError::System)?;
     let setup = DriverConfig {
         clock: opened.clock,
@@ -296,11 +300,11 @@ async fn serve(
     if let Some(poll) = crate::host_notes::poll_tunnels(&common.state_dir) {
         tasks.spawn("tunnels", poll);
     }
-    let ended = driver::run(master, setup).await.map(drop);
+    let result = driver::run(master, setup).await.map(drop);
     // Wait for the remaining events to be written. If the disk hangs, they are logged at the next
     // start.
     spawn_blocking(|| log_thread.join()).await.ok();
-    Ok(ended?)
+    Ok(result?)
 }
 
 fn primary_config(
@@ -322,13 +326,14 @@ fn primary_config(
     }
 }
 
-/// Ends the tasks beside the driver. A replaced master leaves its name to its successor.
+/// Stops the background tasks after the driver has returned. A replaced master does not unregister,
+/// because its successor now uses the name.
 async fn finish(
-    ended: Result<(), DaemonError>,
+    result: Result<(), DaemonError>,
     tasks: PrimaryTasks,
     session: CatalogSession,
 ) -> Result<PrimaryEnd, DaemonError> {
-    if let Err(DaemonError::Drive(DriverError::Replaced(successor))) = ended {
+    if let Err(DaemonError::Drive(DriverError::Replaced(successor))) = result {
         drop(session);
         return if tasks.end_replaced(&successor).await {
             Ok(PrimaryEnd::HandedOver)
@@ -336,23 +341,23 @@ async fn finish(
             Err(DaemonError::Replaced(successor.to_string()))
         };
     }
-    ended?;
+    result?;
     tasks.stop().await;
     session.leave().await;
     Ok(PrimaryEnd::Stopped)
 }
 
-/// Returns the certificate of a project's master on this host.
+/// Loads or issues the master's certificate.
 pub(super) fn load_identity(options: &MasterOptions) -> Result<Credentials, DaemonError> {
-    let wanted = state::WantedIdentity {
+    let identity = state::WantedIdentity {
         role: Role::Master,
         site: "home",
         name: Some(&options.project),
     };
-    state::load_or_issue_identity(&options.common, &wanted, &[])
+    state::load_or_issue_identity(&options.common, &identity, &[])
 }
 
-/// Notes that the state directory is that of a primary without a standby.
+/// Loads the role file, and records that this is a primary without a standby.
 fn open_role(
     options: &MasterOptions,
     start: PrimaryStart,
@@ -375,7 +380,7 @@ fn open_role(
 }
 
 fn journal_history(options: &MasterOptions) -> JournalHistory {
-    // A master without an address file serves a single command.
+    // A master without an address file serves a single command, so its journal needs no compaction.
     match options.register {
         Some(_) => {
             JournalHistory::CompactedAfterSync(options.common.state_dir.join(event_log::FILE_NAME))
@@ -384,20 +389,20 @@ fn journal_history(options: &MasterOptions) -> JournalHistory {
     }
 }
 
-/// Returns the settings of the state machine.
+/// Builds the state machine's configuration.
 async fn master_config(
     options: &MasterOptions,
     start: PrimaryStart,
     catalog: Option<&MasterCatalog>,
     clock: Clock,
     event_log: Option<&EventLog>,
-    known: &OpenedState<MasterEvent>,
+    recovered: &OpenedState<MasterEvent>,
 ) -> Result<MasterConfig, DaemonError> {
     let mut config = MasterConfig {
         seed: state::random_number(),
         new_id: MasterId(state::random_number()),
         logged: event_log.map(EventLog::logged),
-        compacted: known.compacted,
+        compacted: recovered.compacted,
         wall: clock.wall_start(),
         take_over: None,
         location: state::journal_location(&options.common.state_dir)?,
@@ -408,12 +413,13 @@ async fn master_config(
         PrimaryStart::Plain => {}
         PrimaryStart::Promoted(process) => (config.seed, config.is_promoted) = (process, true),
         PrimaryStart::TakeOver => {
-            // The epoch follows the seconds of the clock, and the next take-over must get a greater one.
+            // Wait for the next full second. The new epoch is derived from the clock's seconds, and
+            // each take-over must get a higher epoch than the last.
             sleep(Duration::from_millis(1_000 - wall_ms() % 1_000)).await;
             config.take_over = Some(match catalog {
                 Some(catalog) => {
                     catalog
-                        .greatest_epoch(DurableState::of(&known.events).master)
+                        .greatest_epoch(DurableState::of(&recovered.events).master)
                         .await
                 }
                 None => muster_proto::Epoch(0),
@@ -448,7 +454,6 @@ fn configure(
         .with_resources(options.resources.clone())
 }
 
-/// Opens the event log, if there is one.
 fn open_event_log(options: &MasterOptions) -> Result<Option<EventLog>, DaemonError> {
     let dir = &options.common.state_dir;
     let log = options
@@ -460,7 +465,7 @@ fn open_event_log(options: &MasterOptions) -> Result<Option<EventLog>, DaemonErr
     })
 }
 
-/// Logs the task numbers with which a master continues on a copy.
+/// Warns if the master skips task ids because its state may be an outdated copy.
 fn report_skipped_tasks(master: &Master) {
     let numbering = &master.state().numbering;
     if master.skipped_tasks() > 0 {

@@ -1,4 +1,6 @@
-//! A master's catalog operations at startup: checking its name and record, and registering.
+//! A master's catalog operations at startup. It checks that the project's name is free and that the
+//! primary record, which names the project's current primary, allows it to start. It then registers
+//! the project.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,12 +23,12 @@ use crate::catalog::own_addresses::OwnAddresses;
 use crate::catalog::register::Claim;
 use crate::driver::{AddressBook, Observer, SuccessorNotice};
 
-/// The catalog as a master uses it.
+/// A master's catalog client, and what it found at startup.
 pub(super) struct MasterCatalog {
     pub client: CatalogClient,
     /// The addresses to register.
     addresses: OwnAddresses,
-    /// The replicas, for the master's children.
+    /// The replica addresses, which the master passes on to its foremen and workers.
     pub book: AddressBook,
     /// The catalog's entry under the project's name at startup.
     registered: Registered,
@@ -34,7 +36,8 @@ pub(super) struct MasterCatalog {
 }
 
 impl MasterCatalog {
-    /// Opens the catalog, if one is known.
+    /// Connects to the catalog and looks up the project's name. Returns `None` if no catalog is
+    /// configured.
     pub async fn open(
         options: &MasterOptions,
         credentials: &Arc<Credentials>,
@@ -66,7 +69,7 @@ impl MasterCatalog {
         }))
     }
 
-    /// Returns the greatest epoch that a master is known to have had.
+    /// Returns the highest epoch that the catalog has recorded for `master`.
     pub async fn greatest_epoch(&self, master: MasterId) -> Epoch {
         let registered = self
             .registered
@@ -78,12 +81,13 @@ impl MasterCatalog {
             .ok()
             .flatten();
         registered
-            .max(recorded.map(|found| found.record.epoch))
+            .max(recorded.map(|entry| entry.record.epoch))
             .unwrap_or_default()
     }
 
-    /// Refuses a start that the record of the primary rules out, before the journal is written. Without
-    /// an answer the master starts, and checks again while it runs.
+    /// Fails if the catalog's primary record forbids this start. Called before the journal is
+    /// written. If the catalog does not answer, the master starts anyway and checks again while it
+    /// runs.
     pub async fn check_record(
         &self,
         master: MasterId,
@@ -97,8 +101,8 @@ impl MasterCatalog {
             return Err(DaemonError::HasStandby(primary.own.project.clone()));
         }
         match find_primary(&self.client, master, ANSWER_TIMEOUT).await {
-            Ok(Some(found)) if !primary.may_replace(&found.record) => Err(DaemonError::Replaced(
-                SuccessorNotice::Catalog(Some(found.record.epoch)).to_string(),
+            Ok(Some(entry)) if !primary.may_replace(&entry.record) => Err(DaemonError::Replaced(
+                SuccessorNotice::Catalog(Some(entry.record.epoch)).to_string(),
             )),
             Ok(_) | Err(_) => Ok(()),
         }
@@ -116,15 +120,15 @@ impl MasterCatalog {
     ) -> Result<Observer<Master>, DaemonError> {
         let MasterCatalog {
             client,
-            addresses: own,
+            addresses: own_addresses,
             book,
             registered,
             is_promoted,
         } = self;
-        let addresses = own.current();
+        let addresses = own_addresses.current();
         session.follow_members(&client, book.clone());
         if kind == MasterKind::Daemon {
-            session.expect_sites(&client, own.clone(), book);
+            session.expect_sites(&client, own_addresses.clone(), book);
         }
         let claim = Claim {
             project: ProjectClaim {
@@ -135,41 +139,41 @@ impl MasterCatalog {
             waits_for_name: registered.is_running,
             lost: tasks.name_lost(),
         };
-        let note_epoch = tasks.epoch_observer();
-        let project = move |master: &Master| {
-            note_epoch(master.epoch());
+        let report_epoch = tasks.epoch_observer();
+        let build_entry = move |master: &Master| {
+            report_epoch(master.epoch());
             describe(master, &addresses)
         };
         if kind == MasterKind::Daemon {
             registered
-                .claim(&client, name, &claim, project(master))
+                .claim(&client, name, &claim, build_entry(master))
                 .await?;
         }
         let values = session.announce(
             &client,
             project_name::key_of(name),
             Some(claim),
-            project(master),
-            own,
+            build_entry(master),
+            own_addresses,
         );
-        Ok(Observer::publishing(OBSERVE_INTERVAL, values, project))
+        Ok(Observer::publishing(OBSERVE_INTERVAL, values, build_entry))
     }
 }
 
 fn describe(master: &Master, addresses: &[String]) -> Value {
     let counts = master.counts();
     let to_u32 = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-    let (open, slots) = (counts.waiting + counts.leased, master.slots());
+    let (unfinished, slots) = (counts.waiting + counts.leased, master.slots());
     let running = master.running_count();
     Value::Project(Project {
         addresses: addresses.to_vec(),
         epoch: master.epoch(),
-        waiting: open - running,
+        waiting: unfinished - running,
         running,
         done: counts.accounted,
         slots: to_u32(slots),
-        wanted: to_u32(open.saturating_sub(slots)),
-        capacity: to_u32(open),
+        wanted: to_u32(unfinished.saturating_sub(slots)),
+        capacity: to_u32(unfinished),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     })
 }

@@ -25,8 +25,8 @@ pub fn run_master(options: &MasterOptions) -> Result<(), DaemonError> {
     )
 }
 
-/// Runs a master on the calling thread of a program that does other things as well, until `shutdown` is ready. No
-/// signals are handled. `ready` is called with the address when the master accepts connections.
+/// Runs a master inside another program, on the calling thread, until `shutdown` completes.
+/// Installs no signal handlers. Calls `ready` with the address once the master accepts connections.
 ///
 /// # Errors
 /// See [`DaemonError`].
@@ -47,12 +47,13 @@ pub fn run_embedded_master(
 /// Completes when the master must stop.
 type ShutdownFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// What a master does if its name is in use.
+/// Whether the master is a process of its own or runs inside another program.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum MasterKind {
-    /// Refuses to start.
+    /// A separate process. It refuses to start if its name is in use.
     Daemon,
-    /// Serves its host program, and registers once the name is free.
+    /// Part of another program. If its name is in use, it starts anyway and registers once the name
+    /// is free.
     Embedded,
 }
 
@@ -81,7 +82,8 @@ impl RoleContext<'_> {
         Box::pin(async move { drop(is_stopping.wait_for(|is_set| *is_set).await) })
     }
 
-    /// Notes that a role accepts connections.
+    /// Called once the current role accepts connections. Keeps the port file, and calls the `ready`
+    /// callback the first time.
     pub fn report(&mut self, port_file: PortFile, address: Option<SocketAddr>) {
         self.port_file.replace(port_file);
         if let Some((ready, address)) = self.ready.take().zip(address) {
@@ -90,8 +92,10 @@ impl RoleContext<'_> {
     }
 }
 
-/// The closures are boxed because a generic function would compile the whole master's driver again
-/// in each crate that embeds a master.
+/// Runs the master in one role after another until it stops.
+///
+/// The closures are boxed because a generic function would recompile the whole driver in each crate
+/// that embeds a master.
 fn run(
     options: &MasterOptions,
     kind: MasterKind,
@@ -99,7 +103,7 @@ fn run(
     ready: Box<dyn FnOnce(SocketAddr) + '_>,
 ) -> Result<(), DaemonError> {
     state::create_dir(&options.common.state_dir)?;
-    // The files of an existing master stay where they are.
+    // Only a new master puts its store in the scratch directory. An existing store is not moved.
     if let Some(scratch) = &options.common.scratch_dir
         && !options.common.state_dir.join(super::STORE_DIR).exists()
     {
@@ -112,7 +116,7 @@ fn run(
     let mut runtime = kind.runtime()?;
     let mut shutdown = runtime.block_on(async { shutdown() })?;
     let (stop, is_stopping) = watch::channel(false);
-    let mut process = RoleContext {
+    let mut context = RoleContext {
         options,
         kind,
         is_stopping,
@@ -128,7 +132,7 @@ fn run(
         };
         let next = runtime.block_on(async {
             tokio::select! {
-                next = run_role(&mut process, role) => next,
+                next = run_role(&mut context, role) => next,
                 never = forward_shutdown => never,
             }
         });
@@ -136,12 +140,12 @@ fn run(
             Some(next) if !*stop.borrow() => role = next,
             Some(_) | None => return Ok(()),
         }
-        // The tasks of a role end with its runtime, and so release its port and its directory.
+        // Replace the runtime. This cancels the old role's tasks, which releases the port and the
+        // state directory.
         runtime = kind.runtime()?;
     }
 }
 
-/// The role of a process.
 #[derive(Clone, Copy)]
 enum MasterRole {
     Primary(PrimaryStart),
@@ -149,17 +153,17 @@ enum MasterRole {
     Standby,
 }
 
-/// Returns the next role; none if the process has to stop.
+/// Runs one role. Returns the next role, or `None` if the process must stop.
 async fn run_role(
-    process: &mut RoleContext<'_>,
+    context: &mut RoleContext<'_>,
     role: MasterRole,
 ) -> Result<Option<MasterRole>, DaemonError> {
     Ok(match role {
-        MasterRole::Primary(start) => match run_primary(process, start).await? {
+        MasterRole::Primary(start) => match run_primary(context, start).await? {
             PrimaryEnd::Stopped => None,
             PrimaryEnd::HandedOver => Some(MasterRole::Standby),
         },
-        MasterRole::Standby => run_standby(process)
+        MasterRole::Standby => run_standby(context)
             .await?
             .map(|number| MasterRole::Primary(PrimaryStart::Promoted(number))),
     })
@@ -185,7 +189,8 @@ fn first_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
         | (MasterStart::Plain, CopyRole::Paired | CopyRole::Mirror(_)) => Ok(MasterRole::Standby),
         (MasterStart::Plain, CopyRole::Alone) => Ok(MasterRole::Primary(PrimaryStart::Plain)),
         (MasterStart::Plain, CopyRole::Replaced(reason)) => {
-            // If that fails, the next --take-over says so again.
+            // Clear the flag so that the next `--take-over` works. If this fails, that start just
+            // prints the advice above.
             file.set_took_over(false).ok();
             Err(DaemonError::Replaced(reason))
         }

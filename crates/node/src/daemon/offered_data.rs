@@ -1,4 +1,5 @@
-//! Reads and writes site data for a foreman, outside the event loop.
+//! Reads and writes offered data for a foreman, outside the event loop. Offered data are files on
+//! the site's own storage that the site makes available to tasks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,7 +45,8 @@ impl LocalEffects<LocalRequest> for ForemanEffects {
             (LocalRequest::WakePools, _) => self.pools.iter().for_each(|pools| pools.pace.wake()),
             (LocalRequest::AnswerPools(answer), _) => {
                 if let Some(keeper) = &self.pools {
-                    // The channel is never full, because the keeper waits for each answer.
+                    // The channel is never full, because the pool keeper waits for each answer
+                    // before it asks again.
                     keeper.answers.try_send(*answer).ok();
                 }
             }
@@ -63,7 +65,8 @@ pub(super) struct OfferedData {
 #[derive(Debug)]
 struct SharedData {
     storage: SiteStorage,
-    /// The paths of recent inputs, in a current and a previous generation.
+    /// The paths of recent inputs, in two generations. When the current generation fills up, it
+    /// replaces the previous generation.
     paths: Mutex<[BTreeMap<Digest, RelPath>; 2]>,
     /// The abort flag of each write.
     aborts: Mutex<BTreeMap<u64, Arc<AtomicBool>>>,
@@ -88,7 +91,7 @@ impl OfferedData {
         }
     }
 
-    /// Returns the site's data as a source of inputs.
+    /// Returns a source through which the store imports task inputs from the site's storage.
     pub(super) fn source(&self) -> Arc<dyn LocalSource> {
         self.shared.clone()
     }
@@ -97,30 +100,30 @@ impl OfferedData {
         let (shared, inputs) = (Arc::clone(&self.shared), self.inputs.clone());
         self.tasks.spawn("offered data", async move {
             let path = request.path.clone();
-            let found = shared.read(path, None).await;
-            // If the foreman has stopped, the answer is not needed.
-            inputs.send(ForemanInput::Found(request, found)).await.ok();
+            let result = shared.read(path, None).await;
+            // Ignore the error, which means that the foreman has stopped.
+            inputs.send(ForemanInput::Found(request, result)).await.ok();
         });
     }
 
     fn write(&mut self, request: WriteRequest) {
-        let (shared, inputs, ask) = (
+        let (shared, inputs, request_id) = (
             Arc::clone(&self.shared),
             self.inputs.clone(),
             request.frame.ask,
         );
-        let abort = Arc::clone(lock(&shared.aborts).entry(ask).or_default());
+        let abort = Arc::clone(lock(&shared.aborts).entry(request_id).or_default());
         self.tasks.spawn("written data", async move {
             let result = if request.frame.write.is_none() && request.frame.check.is_none() {
                 shared.storage.write(&request, &abort)
             } else {
                 let hash = blake3::hash(request.frame.place.path.as_str().as_bytes());
-                let _turn = shared.path_locks[usize::from(hash.as_bytes()[0])]
+                let _path_guard = shared.path_locks[usize::from(hash.as_bytes()[0])]
                     .lock()
                     .await;
-                let (path, own) = (request.frame.place.path.clone(), Arc::clone(&shared));
+                let (path, writer_data) = (request.frame.place.path.clone(), Arc::clone(&shared));
                 let write = move || {
-                    (!abort.load(Ordering::Relaxed)).then(|| own.storage.write(&request, &abort))
+                    (!abort.load(Ordering::Relaxed)).then(|| writer_data.storage.write(&request, &abort))
                 };
                 shared
                     .storage
@@ -129,9 +132,9 @@ impl OfferedData {
                     .flatten()
                     .unwrap_or(Err(WriteFailure::Storage))
             };
-            lock(&shared.aborts).remove(&ask);
+            lock(&shared.aborts).remove(&request_id);
             inputs
-                .send(ForemanInput::Written(DataWritten { ask, result }))
+                .send(ForemanInput::Written(DataWritten { ask: request_id, result }))
                 .await
                 .ok();
         });
@@ -153,8 +156,8 @@ impl SharedData {
         path: RelPath,
         expected: Option<FileRef>,
     ) -> Result<FileRef, DataUnavailable> {
-        let (shared, wanted) = (Arc::clone(&self), path.clone());
-        let import = move || shared.storage.import(&wanted, expected, &shared.is_closed);
+        let (shared, import_path) = (Arc::clone(&self), path.clone());
+        let import = move || shared.storage.import(&import_path, expected, &shared.is_closed);
         self.storage
             .run(&path, import)
             .await
@@ -191,10 +194,10 @@ impl LocalSource for SharedData {
     }
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The values change in one step, so a poisoned lock is still consistent.
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Ignore poisoning: every update is a single step, so the data is still consistent.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Paths of inputs that are remembered at least: one for each lease of a site.
+/// Number of input paths per generation: one for each lease that a site can hold.
 const PATHS_MAX: usize = muster_proto::limits::LEASES_PER_CHILD_MAX as usize;

@@ -14,12 +14,12 @@ use crate::catalog::addresses::resolve;
 use crate::catalog::register::Claim;
 use crate::catalog::{CatalogClient, CatalogError};
 
-/// What the catalog has under a project's name.
+/// The result of looking up a project's name in the catalog.
 #[derive(Debug, Default)]
 pub(super) struct Registered {
     /// The entry, if the catalog answers and has one.
     pub project: Option<Project>,
-    /// Whether another master answers at its addresses.
+    /// Whether another master answers at the entry's addresses.
     pub is_running: bool,
     /// Whether the catalog has answered.
     pub has_answered: bool,
@@ -36,16 +36,16 @@ pub(super) async fn look_up(
     own_addresses: &[String],
     takes_over: bool,
 ) -> Result<Registered, DaemonError> {
-    let found = client
+    let response = client
         .get(
             key_of(&credentials.peer().name),
             Freshness::Linearizable,
             ANSWER_TIMEOUT,
         )
         .await;
-    let has_answered = found.is_ok();
+    let has_answered = response.is_ok();
     let Some(Value::Project(project)) =
-        found.ok().and_then(|(item, _)| item).map(|item| item.value)
+        response.ok().and_then(|(item, _)| item).map(|item| item.value)
     else {
         return Ok(Registered {
             has_answered,
@@ -60,8 +60,8 @@ pub(super) async fn look_up(
             .any(|address| own_addresses.contains(address))
     {
         for address in resolve(&project.addresses).await {
-            let dialled = dial(address, credentials, LinkKind::Control, &[Role::Master]);
-            let Ok(Ok(link)) = timeout(ANSWER_TIMEOUT, dialled).await else {
+            let connecting = dial(address, credentials, LinkKind::Control, &[Role::Master]);
+            let Ok(Ok(link)) = timeout(ANSWER_TIMEOUT, connecting).await else {
                 continue;
             };
             link.close(CloseCode::Done);
@@ -79,7 +79,7 @@ pub(super) async fn look_up(
 }
 
 impl Registered {
-    /// Takes a name that has an entry.
+    /// Claims the name for this master if the catalog already has an entry for it.
     ///
     /// # Errors
     /// Fails if another project uses the name.
@@ -90,7 +90,7 @@ impl Registered {
         claim: &Claim,
         value: Value,
     ) -> Result<(), DaemonError> {
-        let Some(other) = &self.project else {
+        let Some(existing) = &self.project else {
             return Ok(());
         };
         let is_refused = self.is_running
@@ -101,7 +101,7 @@ impl Registered {
         if is_refused {
             Err(DaemonError::NameInUse {
                 project: name.to_owned(),
-                address: other.addresses.join(", "),
+                address: existing.addresses.join(", "),
             })
         } else {
             Ok(())
@@ -116,5 +116,5 @@ pub(super) fn key_of(project: &str) -> Key {
     }
 }
 
-/// How long a master waits for the catalog at its start, and then for another process.
+/// How long a starting master waits for the catalog, and then for the registered master, to answer.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,25 +10,26 @@ use muster_store::journal;
 use super::standby_driver::copy_role::{CopyRole, RoleFile};
 use super::state::JOURNAL_DIR;
 
-/// The work that waits for a stopped master.
+/// A summary of the unfinished work in a stopped master's journal.
 #[derive(Clone, Debug)]
 pub struct StoppedMaster {
-    /// Tasks without an outcome.
+    /// Number of tasks without an outcome.
     pub open_tasks: usize,
-    /// Outcomes that no user has taken.
+    /// Number of outcomes that have not been delivered to a user.
     pub undelivered: usize,
-    /// The sites that hold a reserve of its tasks.
+    /// The sites that hold a reserve: tasks that they may start while the master is unreachable.
     pub sites_with_reserve: std::collections::BTreeSet<String>,
 }
 
 impl StoppedMaster {
-    /// Returns whether a state directory is that of a standby, or of a primary whose standby may take over.
+    /// Returns whether `state_dir` belongs to a standby, or to a primary whose standby may take
+    /// over.
     pub fn is_paired(state_dir: &Path) -> bool {
         RoleFile::load(state_dir)
             .is_ok_and(|file| matches!(file.role(), CopyRole::Paired | CopyRole::Mirror(_)))
     }
 
-    /// Reads the journal in a state directory, and changes nothing. Returns none if that fails.
+    /// Reads the journal in `state_dir` without modifying it. Returns `None` on failure.
     pub fn read(state_dir: &Path) -> Option<StoppedMaster> {
         let mut state = DurableState::default();
         for record in journal::read(&state_dir.join(JOURNAL_DIR)).ok()? {
@@ -42,8 +43,8 @@ impl StoppedMaster {
     }
 }
 
-/// Reads a foreman's spool without changing it. Returns `None` on failure, for example while the
-/// foreman compacts its journal.
+/// Reads a foreman's spool, its durable record of results not yet acknowledged by a master, without
+/// modifying it. Returns `None` on failure, for example while the foreman compacts its journal.
 pub fn read_spool(state_dir: &Path) -> Option<Spool> {
     let mut spool = Spool::default();
     for record in journal::read(&state_dir.join(JOURNAL_DIR)).ok()? {

@@ -20,13 +20,15 @@ pub(super) fn load() {
             && FileSystem::of(&executable).is_ok_and(|disk| disk.is_remote())
             && copy_pages().is_err()
         {
-            // A hardened kernel forbids the copy. The page cache is the next best place.
+            // A hardened kernel forbids the copy, so fall back to reading the executable into the
+            // page cache.
             io::copy(&mut executable, &mut io::sink()).ok();
         }
     });
 }
 
-/// Writes each page back to itself, which makes the kernel copy it, as for a debugger's breakpoint.
+/// Writes each page back to itself through `/proc/self/mem`. This triggers copy-on-write, just as
+/// when a debugger sets a breakpoint.
 fn copy_pages() -> io::Result<()> {
     let executable = fs::read_link("/proc/self/exe")?;
     let memory = File::options()
@@ -40,7 +42,8 @@ fn copy_pages() -> io::Result<()> {
         let [start, end, permissions] = Vec::from_iter(line.splitn(3, ['-', ' ']))[..] else {
             continue;
         };
-        // Another thread could change a variable between the read and the write.
+        // Skip writable pages if there are other threads, which could modify a page between the
+        // read and the write.
         let is_stable =
             permissions.starts_with("r-") || permissions.starts_with("rw") && !has_threads;
         if is_stable && line.ends_with(&*executable.to_string_lossy()) {

@@ -1,12 +1,13 @@
-//! Signals that a daemon running as a service is ready.
+//! Lets a daemon that runs as a background service signal that it is ready.
 //!
-//! The service's standard input is the lock file of its directory. The file `ready` in that
-//! directory contains the process id and the address, each on its own line.
+//! Each service has a directory, and is started with that directory's lock file as its standard
+//! input, which is how the daemon finds the directory. When ready, the daemon writes its process id
+//! and address, one per line, to the file `ready` there.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The file of a service's directory that says what it runs.
+/// The file in a service's directory that defines what the service runs.
 pub const DEFINITION_FILE: &str = "service.json";
 const READY_FILE: &str = "ready";
 

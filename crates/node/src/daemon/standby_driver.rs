@@ -1,5 +1,6 @@
-//! Mirrors a master's state, and writes backups in the same format. This is the driver; the state
-//! machines in `muster-standby` make the decisions.
+//! Mirrors a master's state to a standby, and writes backups in the same format: a stream of items
+//! such as journal records and file contents. This module performs the IO; the state machines in
+//! `muster-standby` make the decisions.
 //!
 //! ```text
 //! event loop ──> MirrorFeed ──> sender ──items──> state_writer ──> the standby's directory
@@ -8,8 +9,9 @@
 //!                    └── primary <──progress── follower
 //! ```
 //!
-//! `primary` and `standby` drive the two state machines. `requests` and `follower` are the two ends
-//! of a connection. Items are read and written by blocking code, which `pipe` connects to streams.
+//! `primary` and `standby` drive the two state machines. `requests` is the primary's end of a
+//! replication connection, and `follower` is the standby's end. Items are read and written by
+//! blocking code, which `pipe` connects to the asynchronous streams.
 
 pub mod backup;
 pub(super) mod copy_role;

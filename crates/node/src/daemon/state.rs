@@ -1,4 +1,4 @@
-//! The files in a daemon's state directory.
+//! Helpers for the files in a daemon's state directory: its identity, journal, owner and last port.
 
 use std::fs::{self, DirBuilder};
 use std::hash::{BuildHasher, RandomState};
@@ -23,17 +23,17 @@ use super::{DaemonError, DaemonOptions};
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{Keys, recover};
 
-/// The directory of the journal in a state directory.
+/// Name of the journal's subdirectory.
 pub(super) const JOURNAL_DIR: &str = "journal";
 /// The file that names the owner of a master's project.
 pub(super) const OWNER_FILE: &str = "owner";
-/// Bytes of a journal's segment.
+/// Size of one journal segment.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
 /// Creates the state directory, accessible to its owner only.
 pub(super) fn create_dir(dir: &Path) -> Result<(), DaemonError> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.map_err(|source| DaemonError::State {
+    let result = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    result.map_err(|source| DaemonError::State {
         path: dir.into(),
         source,
     })?;
@@ -41,9 +41,9 @@ pub(super) fn create_dir(dir: &Path) -> Result<(), DaemonError> {
     Ok(())
 }
 
-/// Warns of a worker's state directory in which no program may be executed.
+/// Warns if a worker's state directory is on a file system mounted `noexec`.
 pub(super) fn warn_of_noexec(dir: &Path) {
-    if rustix::fs::statvfs(dir).is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::NOEXEC))
+    if rustix::fs::statvfs(dir).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::NOEXEC))
     {
         tracing::warn!(
             "the file system of the state directory {} forbids execution (noexec), so tasks cannot run programs that are their \
@@ -53,8 +53,8 @@ pub(super) fn warn_of_noexec(dir: &Path) {
     }
 }
 
-/// Loads the daemon's identity, or issues a new one if there is none that matches `wanted`. On a host that has joined the
-/// federation, the authority is asked by way of `parents`.
+/// Loads the daemon's identity, or issues a new one if none matches `wanted`. A host that joined
+/// the federation sends its request to the certificate authority through `parents`.
 pub(super) fn load_or_issue_identity(
     common: &DaemonOptions,
     wanted: &WantedIdentity<'_>,
@@ -68,18 +68,18 @@ pub(super) fn load_or_issue_identity(
             .for_each(|address| credentials.add_parent(*address));
         credentials
     };
-    if let Some(known) = Credentials::load(&common.state_dir)?
-        && known.federation() == keys.federation()
-        && wanted.matches(known.peer())
+    if let Some(existing) = Credentials::load(&common.state_dir)?
+        && existing.federation() == keys.federation()
+        && wanted.matches(existing.peer())
     {
-        let known = with_sources(known);
-        if let Err(error) = recover(&known) {
+        let existing = with_sources(existing);
+        if let Err(error) = recover(&existing) {
             tracing::warn!(%error,
                 "peers refuse this process's certificate, and a new one could not be obtained; \
                  trying again"
             );
         }
-        return Ok(known);
+        return Ok(existing);
     }
     let name = wanted
         .name
@@ -94,8 +94,8 @@ pub(super) fn load_or_issue_identity(
     Ok(with_sources(credentials))
 }
 
-/// Returns the owner of a master's project. The first start records the person of these keys, and a
-/// copy of the state keeps that.
+/// Returns the owner of a master's project. The first start records the person who owns the local
+/// keys, so that the owner stays the same when the state is copied to another host.
 pub(super) fn project_owner(common: &DaemonOptions) -> Result<String, DaemonError> {
     let path = common.state_dir.join(OWNER_FILE);
     if let Ok(text) = fs::read_to_string(&path)
@@ -107,15 +107,15 @@ pub(super) fn project_owner(common: &DaemonOptions) -> Result<String, DaemonErro
         .person()
         .unwrap_or(OWNER)
         .to_owned();
-    // With a full disk, the next start records it.
+    // Ignore errors such as a full disk, because the next start tries again.
     write_atomically(&path, &format!("{owner}\n")).ok();
     Ok(owner)
 }
 
 /// Returns `name` with a random suffix, shortened to fit the length limit.
 pub(super) fn unique_name(name: &str) -> String {
-    let start: String = name.chars().take(NAME_BYTES_MAX - 5).collect();
-    format!("{start}-{:04x}", random_number() & 0xffff)
+    let prefix: String = name.chars().take(NAME_BYTES_MAX - 5).collect();
+    format!("{prefix}-{:04x}", random_number() & 0xffff)
 }
 
 /// The identity that a daemon should have.
@@ -145,7 +145,7 @@ pub(super) struct OpenedJournal<E> {
 pub(super) fn open_journal<E: Record>(dir: &Path) -> Result<OpenedJournal<E>, DaemonError> {
     let path = dir.join(JOURNAL_DIR);
     let mut events = Vec::new();
-    let mut bad: Option<(Lsn, InvalidRecord)> = None;
+    let mut first_invalid: Option<(Lsn, InvalidRecord)> = None;
     let (journal, recovery) = Journal::open(
         &path,
         Limits {
@@ -153,10 +153,10 @@ pub(super) fn open_journal<E: Record>(dir: &Path) -> Result<OpenedJournal<E>, Da
         },
         |lsn, bytes| match E::decode(bytes) {
             Ok(event) => events.push(event),
-            Err(error) => bad = bad.take().or(Some((lsn, error))),
+            Err(error) => first_invalid = first_invalid.take().or(Some((lsn, error))),
         },
     )?;
-    if let Some((record, source)) = bad {
+    if let Some((record, source)) = first_invalid {
         return Err(DaemonError::Record {
             path,
             record: record.0,
@@ -173,7 +173,7 @@ pub(super) fn open_journal<E: Record>(dir: &Path) -> Result<OpenedJournal<E>, Da
     })
 }
 
-/// The port that the daemon had before.
+/// Returns the port that the daemon used in its previous run.
 pub(super) fn last_port(dir: &Path) -> Option<u16> {
     fs::read_to_string(dir.join("port"))
         .ok()?
@@ -184,7 +184,7 @@ pub(super) fn last_port(dir: &Path) -> Option<u16> {
 
 /// Remembers the port for the next start, so that others find the daemon at the same address.
 pub(super) fn remember_port(dir: &Path, port: u16) -> Result<(), DaemonError> {
-    // A restart on a full disk needs no space for this.
+    // Skip the write if nothing has changed, so that a daemon can restart on a full disk.
     if last_port(dir) == Some(port) {
         return Ok(());
     }
@@ -193,16 +193,16 @@ pub(super) fn remember_port(dir: &Path, port: u16) -> Result<(), DaemonError> {
 
 /// Writes a small file atomically: readers find the old text or the new one.
 pub(super) fn write_atomically(path: &Path, text: &str) -> Result<(), DaemonError> {
-    let written = write_file(path, Durability::Unsynced, |file| {
+    let result = write_file(path, Durability::Unsynced, |file| {
         file.write_all(text.as_bytes())
     });
-    written.map_err(|source| DaemonError::State {
+    result.map_err(|source| DaemonError::State {
         path: path.to_owned(),
         source,
     })
 }
 
-/// Writes a small file of a directory atomically, and so that it survives a power cut.
+/// Writes a small file atomically, and syncs it so that it survives a power cut.
 pub(super) fn write_durably(dir: &Path, name: &str, text: &str) -> io::Result<()> {
     write_file(&dir.join(name), Durability::Synced, |file| {
         file.write_all(text.as_bytes())
@@ -221,20 +221,20 @@ pub fn host_name() -> String {
     }
 }
 
-/// A random number. The standard library seeds its hasher from the system's random number generator.
+/// Returns a random number, using the standard library's randomly seeded hasher.
 pub(super) fn random_number() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
-/// Identifies the journal's directory by its inode and its time of creation. A copy has another
-/// value, and a directory that was renamed has the same.
+/// Returns a fingerprint of the journal directory, based on its inode and creation time. Copying
+/// the directory changes the fingerprint; renaming it does not.
 pub(super) fn journal_location(dir: &Path) -> Result<u64, DaemonError> {
     let path = dir.join(JOURNAL_DIR);
-    let found = fs::metadata(&path).map_err(|source| DaemonError::State { path, source })?;
-    // Some file systems do not record the creation time.
-    let created = found
+    let metadata = fs::metadata(&path).map_err(|source| DaemonError::State { path, source })?;
+    // Use the inode alone if the file system does not record creation times.
+    let created = metadata
         .created()
         .ok()
         .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-    Ok(mix(found.ino()) ^ created.unwrap_or_default().as_nanos() as u64)
+    Ok(mix(metadata.ino()) ^ created.unwrap_or_default().as_nanos() as u64)
 }

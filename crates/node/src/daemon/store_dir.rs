@@ -1,6 +1,6 @@
-//! Locates a daemon's content store, which is in the state directory or in a scratch directory. A
-//! symbolic link in the state directory records the scratch location, so a restart finds the store
-//! regardless of its environment.
+//! Opens, relocates and cleans a daemon's content store, which is in the state directory or in a
+//! scratch directory. A symbolic link in the state directory records the scratch location, so a
+//! restart finds the store regardless of its environment.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -23,28 +23,30 @@ use super::{DaemonError, state};
 /// The name of the content store in a state directory.
 pub const STORE_DIR: &str = "files";
 
-/// The directory of the stores in a scratch directory.
+/// The subdirectory of a scratch directory that holds relocated stores.
 pub const STORES_DIR: &str = "stores";
 
 /// The symbolic link from a relocated store back to its state directory, for users and `muster
 /// disk`.
 pub const OWNER_LINK: &str = "state";
 
-/// Opens the content store of a daemon and lists its contents. Their seals are broken, so that they are verified
-/// before use.
+/// Opens a daemon's content store and lists its files. Removes each file's seal, the mark that it
+/// has been verified, so that it is verified again before use.
 pub(super) fn open_store(
     dir: &Path,
     durability: Durability,
     small_files: SmallFiles,
 ) -> Result<(Arc<ContentStore>, Vec<FileRef>), DaemonError> {
     finish_relocation(dir).map_err(ContentError::from)?;
-    // A scratch directory may have been purged. The store is then created again, behind its link.
+    // Resolve the link by hand, so that the store is recreated at its target if the scratch
+    // directory was purged.
     let path = dir.join(fs::read_link(dir.join(STORE_DIR)).unwrap_or_else(|_| STORE_DIR.into()));
     let store = ContentStore::open(&path)?.with_durability(durability);
     store.remove_leftovers()?;
-    // A daemon must start on a full disk, too. The log then stays for the next start.
-    if let Err(why) = store.replay_redo_log() {
-        tracing::warn!(%why, "cannot restore the last small files from the store's redo log");
+    // Only warn, because a daemon must be able to start on a full disk. The redo log is kept for
+    // the next start.
+    if let Err(error) = store.replay_redo_log() {
+        tracing::warn!(why = %error, "cannot restore the last small files from the store's redo log");
     }
     let store = store.into_owned(small_files).map_err(ContentError::from)?;
     let mut files = Vec::new();
@@ -70,8 +72,9 @@ pub(super) fn open_journaled_store(
     open_store(dir, durability, allow_segments(dir))
 }
 
-/// Enables segments, and marks the journal so that older releases refuse it. If the disk is too
-/// full for the mark, the next start tries again.
+/// Enables packing small files into segments, and marks the journal so that older releases refuse
+/// to open it. If the disk is too full for the mark, small files stay separate until the next
+/// start.
 fn allow_segments(dir: &Path) -> SmallFiles {
     require_segment_support(&dir.join(state::JOURNAL_DIR))
         .map_or(SmallFiles::Separate, |()| SmallFiles::InSegments)
@@ -167,14 +170,15 @@ pub(super) fn warn_of_network(store: &ContentStore, cache_bytes_max: Option<u64>
     }
 }
 
-/// Returns the files of which a foreman with this journal may have the only copy.
+/// Returns the files that a foreman's journal refers to. The foreman may hold their only copy.
 pub(super) fn spooled_files(events: &[SpoolEvent]) -> BTreeSet<Digest> {
     let mut spool = Spool::default();
     events.iter().for_each(|event| spool.apply(event));
     spool.files()
 }
 
-/// Deletes the cache of a foreman that does not run. Results and site outputs stay.
+/// Deletes a stopped foreman's cache. Keeps pending results and the outputs that are stored at the
+/// site.
 ///
 /// # Errors
 /// Fails if the foreman is running, or its state cannot be read.
@@ -197,5 +201,5 @@ pub fn clean_stopped_foreman(dir: &Path) -> Result<(), DaemonError> {
     Ok(())
 }
 
-/// The name of the link to a new store until the old store is gone.
+/// Temporary name of the link to a relocated store, used until the old store is deleted.
 const NEW_LINK: &str = "files.new";

@@ -12,7 +12,7 @@ use muster_proto::logs::site_task::SiteTask;
 use muster_transport::clock::wall_ms;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
-/// Hands tasks to the thread that writes them.
+/// Handle to the thread that writes the log.
 #[derive(Debug)]
 pub(super) struct TaskLog {
     tasks: Sender<SiteTask>,
@@ -20,7 +20,8 @@ pub(super) struct TaskLog {
 }
 
 impl TaskLog {
-    /// Starts the thread for the log in a state directory. It ends when the log is dropped.
+    /// Starts the writer thread for the log in `dir`. The thread exits when the `TaskLog` is
+    /// dropped.
     pub(super) fn start(dir: &Path, site: String) -> io::Result<TaskLog> {
         let (tasks, receiver) = mpsc::channel(QUEUED_MAX);
         let path = dir.join(TASK_LOG);
@@ -51,7 +52,7 @@ impl TaskLog {
     }
 }
 
-/// Returns the files of the log in a state directory.
+/// Returns the paths of the current and rotated log files in `dir`.
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
@@ -69,7 +70,7 @@ pub fn task_log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Reads one file of the log. Invalid lines are skipped, because a crash may have cut a line.
+/// Reads one log file. Skips invalid lines, because a crash may have truncated a line.
 ///
 /// # Errors
 /// Fails if the file cannot be opened. A file that has just been rotated counts as empty.
@@ -89,7 +90,8 @@ pub fn read_task_log(
     }))
 }
 
-/// Renames the full file at `path`. Removes files whose last line is too old, and the oldest if there are too many.
+/// Renames the full file at `path`. Then deletes rotated files that are too old or exceed the file
+/// limit.
 fn rotate(path: &Path, now_ms: u64) -> io::Result<()> {
     fs::rename(path, path.with_extension(format!("{now_ms}.jsonl")))?;
     let mut files = Vec::new();
@@ -97,8 +99,8 @@ fn rotate(path: &Path, now_ms: u64) -> io::Result<()> {
         files.push((u64::try_from(file.metadata()?.mtime()).unwrap_or(0), file));
     }
     files.sort();
-    for (newer, (written_s, file)) in files.iter().rev().enumerate() {
-        if newer >= FULL_FILES_MAX || written_s + AGE_MAX_S < now_ms / 1_000 {
+    for (newer_count, (modified_s, file)) in files.iter().rev().enumerate() {
+        if newer_count >= FULL_FILES_MAX || modified_s + AGE_MAX_S < now_ms / 1_000 {
             fs::remove_file(file)?;
         }
     }
@@ -114,13 +116,13 @@ fn write_all(path: &Path, mut tasks: Receiver<SiteTask>) {
             serde_json::to_writer(&mut lines, &task).ok();
             lines.push(b'\n');
         }
-        let written = append(path, &lines);
-        if let Err(error) = &written
+        let result = append(path, &lines);
+        if let Err(error) = &result
             && !is_failing
         {
             tracing::warn!(%error, "cannot write the task log; some tasks will be missing from it");
         }
-        is_failing = written.is_err();
+        is_failing = result.is_err();
     }
 }
 
@@ -135,16 +137,16 @@ fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
 
 /// The name of the log in a foreman's state directory.
 const TASK_LOG: &str = "tasks.jsonl";
-/// The size of a file: a quarter of a million tasks.
+/// Size at which a file is rotated: about 250,000 tasks.
 const BYTES_MAX: u64 = 64 << 20;
-/// Full files that are kept: 4 GiB.
+/// Maximum number of rotated files, 4 GiB in total.
 const FULL_FILES_MAX: usize = 64;
-/// The time for which a full file is kept.
+/// How long a rotated file is kept.
 const AGE_MAX_S: u64 = 90 * 24 * 60 * 60;
-/// Tasks that are written at once.
+/// Maximum number of tasks per write.
 const BATCH_MAX: usize = 1_000;
 
-/// Tasks that may wait for the disk.
+/// Maximum number of tasks waiting to be written.
 const QUEUED_MAX: usize = 1 << 18;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Runs a worker.
+//! Starts a worker: opens its store, starts the fork server that launches its tasks, finds its
+//! parent (a foreman or master), and runs the event loop.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -39,40 +40,39 @@ use crate::task_runner::{
     BaseEnv, EnvSource, Gpus, Overlay, OverlayRule, RESULTS_DIR, TaskProtection, TaskRunner,
 };
 
-/// Options of a worker.
 #[derive(Debug)]
 pub struct WorkerOptions {
-    /// Options of every daemon.
     pub common: DaemonOptions,
-    /// The lock of its state directory; see [`lock_state_dir`].
+    /// The lock on the state directory; see [`lock_state_dir`].
     pub lock: DirLock,
     pub site: String,
     /// Defaults to the previous name, or a name derived from the host name.
     pub name: Option<String>,
-    /// An identity that was issued for this worker, instead of the keys.
+    /// Credentials issued in advance for this worker. If `None`, they are loaded or issued using
+    /// the keys directory.
     pub identity: Option<Credentials>,
-    /// The source of its parent's address.
+    /// How to find the parent.
     pub parent: ParentSource,
-    /// The resources that it offers.
+    /// The resources that the worker offers.
     pub shape: Resources,
     pub counted: Counted,
     /// If given, the worker publishes the state of its connection to the parent here.
     pub parent_state: Option<Arc<ParentState>>,
-    /// Bytes of its cache beyond what running and waiting tasks need.
+    /// Maximum cache size, not counting files that running and waiting tasks need.
     pub cache_bytes_max: u64,
-    /// The source of large files.
+    /// Where to fetch large files.
     pub source: FileSource,
     /// The worker's GPUs. Their number matches `shape`.
     pub gpus: Gpus,
     /// The CPUs to which tasks may be pinned.
     pub topology: Topology,
-    /// The cores that a pool's job has on this node beyond `shape`.
+    /// Cores that the worker's batch job holds on this node but that `shape` does not include.
     pub unoffered_cores: u32,
     /// The clock that `ends` refers to.
     pub clock: Clock,
     /// When the worker exits on its own. Its parent assigns no task that would run past this time.
     pub ends: Option<Time>,
-    /// The people whose tasks it runs.
+    /// The people whose tasks the worker runs.
     pub people: ServedPeople,
     /// The features that the worker offers to tasks.
     pub features: BTreeSet<String>,
@@ -83,9 +83,9 @@ pub struct WorkerOptions {
     pub overlay: Overlay,
     /// Restricts the file access of tasks. `None` for a worker that serves a single command.
     pub protection: Option<TaskProtection>,
-    /// The environment variables that tasks inherit from it.
+    /// Which environment variables tasks inherit.
     pub env_source: EnvSource,
-    /// The place where copies of failed tasks' sandboxes are kept.
+    /// The directory for copies of failed tasks' sandboxes.
     pub kept_dir: Option<PathBuf>,
     /// A command whose process calls [`run_fork_server`](muster_executor::run_fork_server).
     pub fork_server_command: Command,
@@ -98,7 +98,8 @@ impl WorkerOptions {
             stats.f_bavail.saturating_mul(stats.f_frsize)
         });
         OverlayRule {
-            // With --user-namespace, each task has one anyway.
+            // With `--user-namespace` every task already has a user namespace, so never create one
+            // just for the overlay.
             when: if self.user_namespace {
                 Overlay::Never
             } else {
@@ -110,15 +111,16 @@ impl WorkerOptions {
     }
 }
 
-/// The source of the address of a worker's parent.
+/// How a worker finds its parent.
 #[derive(Clone, Debug)]
 pub enum ParentSource {
-    /// The foreman or master at these addresses, which are tried in turn. There is at least one. If a
-    /// master no longer answers there, the replicas of the catalog are asked, if there are any.
+    /// A non-empty list of parent addresses to try in turn, and a list of catalog replicas to ask
+    /// if a master stops answering at those addresses.
     Address(Vec<GivenAddress>, Vec<String>),
-    /// The catalog names a foreman of its site, or else the master of one of these projects.
+    /// Look up a foreman at the worker's site in the catalog, or else the master of a matching
+    /// project.
     Catalog(Discovery, NamePattern),
-    /// The caller looks for the parent, and says where it is now.
+    /// The caller locates the parent, and publishes its current address on this channel.
     Followed(watch::Receiver<Vec<Parent>>),
 }
 
@@ -177,10 +179,11 @@ impl ParentSource {
     }
 }
 
-/// The source of a worker's large files.
+/// Where a worker fetches large files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FileSource {
-    /// From other workers of its site, which it serves as well, or else from its parent.
+    /// From other workers at the site, falling back to the parent. The worker also serves its own
+    /// files to them.
     #[default]
     SitePeers,
     /// From its parent only.
@@ -223,7 +226,8 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
     let config = ForkServerConfig {
         state_dir: state_dir.clone(),
         store_dir: state_dir.join("files"),
-        // A command may be killed together with its workers, and resumed.
+        // A worker started for a single command saves results on disk, because the command may be
+        // killed together with its workers and resumed later.
         results_dir: match options.env_source {
             EnvSource::Command => Some(state_dir.join(RESULTS_DIR)),
             EnvSource::Clean | EnvSource::Worker => None,
@@ -234,14 +238,16 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
         cache_bytes_max: options.cache_bytes_max,
     };
     let command = &options.fork_server_command;
-    let mut again = Command::new(command.get_program());
-    // Tasks can read the environment of the process that starts them.
-    again.args(command.get_args()).env_clear();
+    let mut server_command = Command::new(command.get_program());
+    // Clear the environment, because tasks can read the environment of the process that starts
+    // them.
+    server_command.args(command.get_args()).env_clear();
     if crate::host::is_in_batch_job() {
-        // The leader of a process group stays in its session, by which PBS finds a job's processes.
-        again.process_group(0);
+        // Make the fork server a process group leader, which cannot leave its session. PBS finds a
+        // job's processes by their session.
+        server_command.process_group(0);
     }
-    let fork_server = ForkServer::start(again, config).map_err(DaemonError::System)?;
+    let fork_server = ForkServer::start(server_command, config).map_err(DaemonError::System)?;
     if !muster_executor::limits_memory() {
         tracing::info!(
             "this worker cannot create cgroups, so it polls the memory use of tasks instead of \
@@ -262,29 +268,29 @@ pub fn run_worker(options: WorkerOptions) -> Result<(), DaemonError> {
     let mut name = options.name.clone();
     loop {
         let credentials = load_identity(&options, name.as_deref())?;
-        let known_as = credentials.peer().name.clone();
+        let current_name = credentials.peer().name.clone();
         match run_as(&options, credentials) {
             Err(DaemonError::Drive(DriverError::NameTaken)) if options.identity.is_none() => {
-                let own = state::unique_name(&known_as);
+                let new_name = state::unique_name(&current_name);
                 tracing::warn!(
-                    "another worker is connected as {known_as}; this worker continues as {own}. \
+                    "another worker is connected as {current_name}; this worker continues as {new_name}. \
                      Give each worker its own --name and --state-dir"
                 );
-                name = Some(own);
+                name = Some(new_name);
             }
-            ended => return ended,
+            result => return result,
         }
     }
 }
 
 fn load_identity(options: &WorkerOptions, name: Option<&str>) -> Result<Credentials, DaemonError> {
     let parents = options.parent.given_addresses();
-    if let Some(given) = &options.identity {
+    if let Some(identity) = &options.identity {
         parents
             .iter()
-            .for_each(|address| given.add_parent(*address));
-        recover(given)?;
-        return Ok(given.clone());
+            .for_each(|address| identity.add_parent(*address));
+        recover(identity)?;
+        return Ok(identity.clone());
     }
     let wanted = state::WantedIdentity {
         role: Role::Worker,
@@ -307,11 +313,11 @@ pub struct ParentState {
 
 /// Returns an observer that also keeps `parent_state` up to date.
 fn observe_parent(
-    mut other: Option<Observer<Worker>>,
+    mut inner: Option<Observer<Worker>>,
     parent_state: Option<Arc<ParentState>>,
 ) -> Option<Observer<Worker>> {
     let Some(state) = parent_state else {
-        return other;
+        return inner;
     };
     let observe = move |worker: &Worker| {
         state
@@ -323,8 +329,8 @@ fn observe_parent(
         state
             .has_results
             .store(worker.has_results(), Ordering::Relaxed);
-        if let Some(other) = &mut other {
-            (other.observe)(worker);
+        if let Some(inner) = &mut inner {
+            (inner.observe)(worker);
         }
     };
     Some(Observer {
@@ -427,8 +433,7 @@ fn drain_timeout(worker: &Worker) -> std::time::Duration {
     DRAIN_TIMEOUT + std::time::Duration::from_micros(worker.saving_time().0)
 }
 
-/// Returns a hash of the user of this process, and of the variables by which programs and their
-/// libraries are found, such as `PATH` and `PYTHONPATH`.
+/// Hashes the effective user id and the search path variables, such as `PATH` and `PYTHONPATH`.
 fn hash_search_paths() -> u64 {
     use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
     let paths = std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().ends_with(b"PATH"));

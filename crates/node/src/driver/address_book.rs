@@ -16,15 +16,16 @@ use crate::catalog::addresses::for_other_hosts;
 /// The addresses that a daemon knows. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct AddressBook {
-    /// The replicas of the catalog; none as long as no catalog is known.
+    /// The catalog's replica addresses. Empty while no catalog is known.
     pub catalog: watch::Sender<Vec<String>>,
-    /// The address from which a parent has last seen this process.
+    /// This process's IP address, as most recently seen by a parent.
     pub seen_from: watch::Sender<Option<IpAddr>>,
     /// The sites that should be connected. Used only by masters.
     pub expected: watch::Sender<ExpectedSites>,
 }
 
-/// The sites that the catalog has listed for a while, and that may not reach a master.
+/// Sites that have been in the catalog for a while and should have connected to this master. Used
+/// to warn that the master may be unreachable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExpectedSites {
     pub sites: Vec<String>,
@@ -56,15 +57,17 @@ impl AddressBook {
         });
     }
 
-    /// Records the addresses sent by a parent. A joined host also stores the catalog's addresses.
-    pub(super) fn learn(&self, told: &Addresses, credentials: &Credentials) {
-        self.add_replicas(&told.catalog);
-        KnownReplicas::learn(credentials, &told.catalog);
-        let seen_from = told.seen_from.parse().ok();
+    /// Records the addresses sent by a parent. A host that joined the federation also saves the
+    /// catalog's addresses on disk.
+    pub(super) fn learn(&self, addresses: &Addresses, credentials: &Credentials) {
+        self.add_replicas(&addresses.catalog);
+        KnownReplicas::learn(credentials, &addresses.catalog);
+        let seen_from = addresses.seen_from.parse().ok();
         (self.seen_from).send_if_modified(|known| std::mem::replace(known, seen_from) != seen_from);
     }
 
-    /// Tells the peer of an accepted link the addresses, now and after each change. Never completes.
+    /// Sends the known addresses to the peer of an accepted link, now and after each change. Never
+    /// completes.
     pub(super) async fn tell(&self, link: &Link, outbox: &LinkOutbox) {
         let mut catalog = self.catalog.subscribe();
         while outbox.version() >= TENTH_VERSION {
@@ -75,14 +78,14 @@ impl AddressBook {
                 replicas.retain(|replica| !crate::catalog::addresses::is_loopback(replica));
             }
             replicas.truncate(ADDRESSES_MAX);
-            let told = Addresses {
+            let addresses = Addresses {
                 seen_from: ip.to_string(),
                 catalog: replicas,
                 wall_ms: muster_transport::clock::wall_ms(),
                 ..Addresses::default()
             };
-            // The event loop closes a link whose peer does not read.
-            outbox.push(&Frame::from(told)).ok();
+            // Ignore a full outbox, because the event loop closes a link whose peer does not read.
+            outbox.push(&Frame::from(addresses)).ok();
             outbox.flush();
             if catalog.changed().await.is_err() {
                 break;
@@ -91,7 +94,8 @@ impl AddressBook {
         std::future::pending().await
     }
 
-    /// Names the expected sites for which `is_linked` is false.
+    /// Returns a status note that lists the expected sites for which `is_linked` is false, if there
+    /// are any.
     pub(super) fn unreached_note(&self, is_linked: impl Fn(&str) -> bool) -> Option<NoteKind> {
         let expected = self.expected.borrow();
         let missing = expected.sites.iter().filter(|site| !is_linked(site));
@@ -104,5 +108,5 @@ impl AddressBook {
     }
 }
 
-/// The most sites listed in a status note.
+/// Maximum number of sites listed in a status note.
 pub(super) const NAMED_SITES_MAX: usize = 8;

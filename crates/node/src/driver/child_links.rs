@@ -1,5 +1,5 @@
-//! Tracks children's control connections by name, to distinguish a reconnecting child from a second
-//! process with the same name.
+//! Tracks the control connections of children (workers and foremen) by name, to distinguish a
+//! reconnecting child from a second process with the same name.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,45 +22,46 @@ pub(super) struct ChildLinkGuard {
 }
 
 impl ChildLinks {
-    /// Registers a child's connection, unless a live connection has the same name. Two processes
-    /// with one name would otherwise keep displacing each other. The liveness check takes as long
-    /// as a keep-alive.
+    /// Registers a child's connection. Returns `None` if a live connection has the same name,
+    /// because two processes with one name would keep displacing each other. The liveness check can
+    /// take one keep-alive interval.
     pub async fn admit(&self, link: &Link) -> Option<ChildLinkGuard> {
         let peer = link.peer().clone();
-        let older = self.with(|links| links.get(&peer).cloned());
-        let before = older.as_ref().map(|(number, _)| *number);
-        if let Some((_, older)) = &older
-            && !older.is_closed()
-            && older.is_alive().await
+        let existing = self.with(|links| links.get(&peer).cloned());
+        let previous_generation = existing.as_ref().map(|(generation, _)| *generation);
+        if let Some((_, existing)) = &existing
+            && !existing.is_closed()
+            && existing.is_alive().await
         {
             return None;
         }
         self.with(|links| {
-            let present = links.get(&peer).map(|(number, _)| *number);
-            // Another child of this name may have connected meanwhile. The next attempt checks it.
-            if present.is_some() && present != before {
+            let current = links.get(&peer).map(|(generation, _)| *generation);
+            // Refuse if another child with this name connected during the liveness check. When this
+            // child retries, that new connection is checked.
+            if current.is_some() && current != previous_generation {
                 return None;
             }
-            let number = before.unwrap_or_default() + 1;
-            links.insert(peer.clone(), (number, link.clone()));
+            let generation = previous_generation.unwrap_or_default() + 1;
+            links.insert(peer.clone(), (generation, link.clone()));
             Some(ChildLinkGuard {
                 children: self.clone(),
                 peer,
-                number,
+                number: generation,
             })
         })
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut BTreeMap<Peer, (u64, Link)>) -> T) -> T {
-        act(&mut self.links.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, access: impl FnOnce(&mut BTreeMap<Peer, (u64, Link)>) -> T) -> T {
+        access(&mut self.links.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Drop for ChildLinkGuard {
     fn drop(&mut self) {
         self.children.with(|links| {
-            let present = links.get(&self.peer);
-            if present.is_some_and(|(number, _)| *number == self.number) {
+            let current = links.get(&self.peer);
+            if current.is_some_and(|(generation, _)| *generation == self.number) {
                 links.remove(&self.peer);
             }
         });

@@ -3,8 +3,8 @@
 //!
 //! All pending records are committed together (group commit), and the next batch accumulates while
 //! a commit is in progress. A failed commit is retried every second. Until it succeeds, no later
-//! record is durable, so nothing is acknowledged (M6). Files that the records refer to are synced
-//! first (X10).
+//! record is durable, so nothing is acknowledged (guarantee M6). Files that the records refer to
+//! are synced first, so that an acknowledged file is always on disk (guarantee X10).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,7 +22,7 @@ use muster_store::{ContentStore, Journal};
 use muster_transport::runtime::stalls::Disk;
 use tokio::sync::{oneshot, watch};
 
-/// Stores records durably: the store's journal, or a test's.
+/// Durable storage for records. Implemented by the real journal and by test doubles.
 pub trait JournalBackend: Send + 'static {
     /// Appends a record. It is durable after the next commit that succeeds.
     fn append(&mut self, record: &[u8]);
@@ -42,13 +42,13 @@ pub trait JournalBackend: Send + 'static {
     /// or all new records.
     fn rewrite(&mut self, records: Vec<Vec<u8>>) -> Result<Lsn, String>;
 
-    /// Begins or ends work that goes on in the background. Called after each commit, also one that has failed, and soon again
-    /// while it returns true.
+    /// Starts or finishes background work such as compaction, and returns whether any is in
+    /// progress. Called after every commit attempt, and then polled for as long as it returns
+    /// `true`.
     fn maintain(&mut self) -> bool {
         false
     }
 
-    /// Returns the directory of the journal.
     fn dir(&self) -> &Path;
 }
 
@@ -102,16 +102,15 @@ impl Batch {
 enum Job {
     /// Make these records durable.
     Batch(Batch),
-    /// Replace all records by these, and return the number of the last.
+    /// Replace all records, and reply with the new last record number.
     Rewrite(Vec<Vec<u8>>, oneshot::Sender<Lsn>),
 }
 
-/// The state of the journal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct JournalState {
     /// Every record up to this one is durable.
     pub(crate) durable: Lsn,
-    /// A readable message while the journal cannot be written.
+    /// The error message, while the journal cannot be written.
     pub(crate) error: Option<String>,
     /// The size of the records that this process has made durable.
     durable_bytes: usize,
@@ -128,7 +127,7 @@ pub(crate) struct JournalWriter {
     disk: Disk,
     jobs: SyncSender<Job>,
     state: watch::Receiver<JournalState>,
-    /// Tells the thread not to wait for a disk that fails.
+    /// Tells the thread to stop retrying a failing disk.
     is_closing: Arc<AtomicBool>,
     thread: Thread,
 }
@@ -139,8 +138,8 @@ pub(crate) struct JournalWriter {
 pub struct JournalLost;
 
 impl JournalWriter {
-    /// Starts the thread on `backend`, whose next record will be `next`. `store` has the files that
-    /// records name.
+    /// Starts the writer thread. `next` is the number of the next record in `backend`. `store`
+    /// holds the files that records refer to.
     ///
     /// # Errors
     /// Fails if a thread cannot be started.
@@ -209,8 +208,8 @@ impl JournalWriter {
         }
     }
 
-    /// Replaces all records so far by `records`, and waits until they are durable. Returns the number of the last, or
-    /// `None` if the disk failed, which leaves the old ones.
+    /// Replaces all records with `records`, and waits until they are durable. Returns the new last
+    /// record number, or `None` if a disk error left the old records in place.
     ///
     /// No record may be added meanwhile.
     pub(crate) async fn rewrite(
@@ -277,7 +276,7 @@ impl JournalWriter {
         self.recorded_bytes - self.state.borrow().durable_bytes
     }
 
-    /// Ends the thread when it has written everything, or when the disk has failed.
+    /// Stops the thread once it has written everything or a commit has failed.
     pub(crate) async fn close(mut self) {
         self.is_closing.store(true, Ordering::Relaxed);
         self.thread.unpark();
@@ -321,18 +320,19 @@ fn write_batches(
                     bytes += batch.bytes.len();
                     batches.push(batch);
                 }
-                Job::Rewrite(facts, done) => {
-                    rewrite = Some((facts, done));
+                Job::Rewrite(new_records, done) => {
+                    rewrite = Some((new_records, done));
                     break;
                 }
             }
         }
-        while let Err(why) = commit(backend.as_mut(), &disks, store, &mut batches) {
-            report_error(state, why);
+        while let Err(message) = commit(backend.as_mut(), &disks, store, &mut batches) {
+            report_error(state, message);
             if is_closing.load(Ordering::Relaxed) || state.is_closed() {
                 return;
             }
-            // Background work may have filled the disk. Stopping that work frees the space.
+            // Background work may have filled the disk, so let the backend finish or abort it to
+            // free the space.
             backend.maintain();
             thread::park_timeout(RETRY_INTERVAL);
         }
@@ -343,14 +343,14 @@ fn write_batches(
             state.durable.0 += records;
             state.durable_bytes += bytes;
         });
-        if let Some((facts, done)) = rewrite {
-            rewrite_journal(backend.as_mut(), facts, done, state);
+        if let Some((new_records, done)) = rewrite {
+            rewrite_journal(backend.as_mut(), new_records, done, state);
         }
     }
 }
 
-/// Makes the files of `batches` durable, and then their records. After an error, the batches that
-/// the backend does not have yet remain.
+/// Syncs the files that `batches` refer to, and then commits the records. After an error, `batches`
+/// keeps whatever has not been appended to the backend yet.
 fn commit(
     backend: &mut dyn JournalBackend,
     disks: &Disks<'_>,
@@ -370,9 +370,9 @@ fn commit(
     for batch in batches.drain(..) {
         batch.records().for_each(|record| backend.append(record));
     }
-    disks.journal.watch(|| backend.commit()).or_else(|why| {
-        let has_room = store.is_some_and(|store| store.note_full_disk() && store.release_reserve());
-        if has_room { backend.commit() } else { Err(why) }
+    disks.journal.watch(|| backend.commit()).or_else(|message| {
+        let has_freed_space = store.is_some_and(|store| store.note_full_disk() && store.release_reserve());
+        if has_freed_space { backend.commit() } else { Err(message) }
     })
 }
 
@@ -390,42 +390,44 @@ fn next_job(backend: &mut dyn JournalBackend, disk: &Disk, jobs: &Receiver<Job>)
 /// Rewrites the journal. If the disk fails, `done` is dropped without an answer.
 fn rewrite_journal(
     backend: &mut dyn JournalBackend,
-    facts: Vec<Vec<u8>>,
+    new_records: Vec<Vec<u8>>,
     done: oneshot::Sender<Lsn>,
     state: &watch::Sender<JournalState>,
 ) {
-    match backend.rewrite(facts) {
+    match backend.rewrite(new_records) {
         Ok(last) => {
             state.send_modify(|state| state.durable = last);
-            // The loop may have ended meanwhile.
+            // Ignore the error, which means that the event loop has stopped.
             done.send(last).ok();
         }
-        Err(why) => {
-            tracing::warn!(%why, "cannot compact the journal; continuing with the uncompacted journal")
+        Err(message) => {
+            tracing::warn!(why = %message, "cannot compact the journal; continuing with the uncompacted journal")
         }
     }
 }
 
 /// Publishes an error, and logs it if it is new.
-fn report_error(state: &watch::Sender<JournalState>, why: String) {
+fn report_error(state: &watch::Sender<JournalState>, message: String) {
     state.send_if_modified(|state| {
-        let is_new = state.error.as_ref() != Some(&why);
+        let is_new = state.error.as_ref() != Some(&message);
         if is_new {
-            tracing::warn!(%why,
+            tracing::warn!(why = %message,
                 "the journal cannot be written; nothing is acknowledged until a write succeeds"
             );
-            state.error = Some(why);
+            state.error = Some(message);
         }
         is_new
     });
 }
 
-/// Batches that are queued for the thread. A few gather while one is written, and more would only be copied.
+/// Maximum number of batches queued for the thread. Only a few accumulate during a commit, and
+/// further records wait in `pending`.
 const BATCHES_MAX: usize = 8;
-/// The interval at which the end of work in the background is checked.
+/// How often to check whether background work has finished.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(20);
-/// The time after which a failed commit is retried (M6: work resumes without a restart).
+/// Delay before a failed commit is retried, so that work resumes without a restart once the disk
+/// recovers (guarantee M6).
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Bytes of records that may wait for the disk before results and submits are held back. Each byte
-/// takes about three bytes of memory, because the state and the replies have copies.
+/// Maximum size of the records waiting for the disk before results and submissions are held back.
+/// Each byte costs about three bytes of memory, because the state and the replies hold copies.
 const PENDING_BYTES_MAX: usize = 16 << 20;

@@ -1,15 +1,17 @@
 //! The values of the log field `link_state`.
 //!
-//! A worker that cannot connect has only its log to say why. Its pool reads this field from the
-//! job's output, so the wording of the log messages is free to change.
+//! A worker that cannot connect can only report the reason in its log. The pool that started it
+//! parses this field from the batch job's output, so the rest of each log message can be reworded
+//! freely.
 
 use muster_transport::endpoint::DialError;
 
 pub const UP: &str = "up";
-/// Nothing has answered, by UDP or by TCP.
+/// The parent answered neither over UDP nor over TCP.
 pub const SILENT: &str = "silent";
 
-/// Returns the state after a failed dial, or after a link that was refused once it was open.
+/// Returns the `link_state` value for a failed dial. `error` is `None` if the link opened but was
+/// then refused.
 pub fn failure_state(error: Option<&DialError>) -> &'static str {
     if matches!(error, Some(DialError::NoAnswer { .. })) {
         SILENT
@@ -18,7 +20,8 @@ pub fn failure_state(error: Option<&DialError>) -> &'static str {
     }
 }
 
-/// Returns the state in a log line, and the field `why` that follows the state of a failure.
+/// Extracts the `link_state` and `why` fields from a log line. `why` is empty unless the link
+/// failed.
 pub fn parse(line: &str) -> Option<(&str, &str)> {
     let (_, fields) = line.trim_end().split_once(" link_state=")?;
     Some(fields.split_once(" why=").unwrap_or((fields, "")))

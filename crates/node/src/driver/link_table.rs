@@ -1,4 +1,4 @@
-//! The table of open links.
+//! The event loop's table of open links, through which it queues frames for each peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ pub(super) struct NewLink {
     pub(super) outbox: Arc<LinkOutbox>,
 }
 
-/// All links for which the state machine has got `LinkUp` and not yet `LinkDown`.
+/// All links for which the state machine has received `LinkUp` but not yet `LinkDown`.
 #[derive(Debug, Default)]
 pub(super) struct LinkTable {
     links: BTreeMap<LinkId, LinkEntry>,
     by_peer: BTreeMap<Peer, LinkId>,
-    /// Links that got frames in this turn.
+    /// Links with frames queued since the last flush.
     unflushed: Vec<LinkId>,
     /// Links that are closing and still have frames to send.
     closing: Vec<Arc<LinkOutbox>>,
@@ -41,7 +41,7 @@ struct LinkEntry {
 impl LinkTable {
     /// Returns the existing link of the same peer, which must be removed first.
     ///
-    /// Several commands of one user may be connected at once, so links of users never supersede each other.
+    /// User links never supersede each other, because one user may run several commands at once.
     pub(super) fn existing_link(&self, new_link: &NewLink) -> Option<LinkId> {
         match new_link.relation {
             Relation::Parent | Relation::Child => self.by_peer.get(new_link.link.peer()).copied(),
@@ -77,14 +77,14 @@ impl LinkTable {
         true
     }
 
-    /// Closes a link at once, without the queued frames. The caller also removes it.
+    /// Closes a link immediately, discarding its queued frames. The caller must also call `remove`.
     pub(super) fn close_now(&self, id: LinkId, code: CloseCode) {
         if let Some(entry) = self.links.get(&id) {
             entry.link.close(code);
         }
     }
 
-    /// Closes a link when its queued frames are sent. The caller also removes it.
+    /// Closes a link once its queued frames are sent. The caller must also call `remove`.
     pub(super) fn close_after_flush(&mut self, id: LinkId, code: CloseCode) {
         if let Some(entry) = self.links.get(&id) {
             entry.outbox.close(code);
@@ -103,13 +103,13 @@ impl LinkTable {
         self.queue(id, |outbox| outbox.push_encoded(bytes))
     }
 
-    /// Whether the peer of a link speaks wire version 8 or an earlier one.
+    /// Returns whether the link's peer uses wire version 8 or older.
     pub(super) fn is_earlier_release(&self, id: LinkId) -> bool {
         let entry = self.links.get(&id);
         entry.is_some_and(|entry| entry.outbox.version() <= LAST_VERSION)
     }
 
-    /// Encodes `frame` for the peer of a link; nothing if the link is gone.
+    /// Encodes `frame` in the link's wire version. Returns no bytes if the link is gone.
     pub(super) fn encode(&self, id: LinkId, frame: &Frame) -> Vec<u8> {
         let mut bytes = Vec::new();
         if let Some(entry) = self.links.get(&id) {
@@ -143,22 +143,20 @@ impl LinkTable {
         }
     }
 
-    /// Returns whether a link is open.
     pub(super) fn contains(&self, id: LinkId) -> bool {
         self.links.contains_key(&id)
     }
 
-    /// Number of open links.
     pub(super) fn len(&self) -> usize {
         self.links.len()
     }
 
-    /// The open links, in order of their numbers.
+    /// Returns the ids of all open links in ascending order.
     pub(super) fn ids(&self) -> Vec<LinkId> {
         self.links.keys().copied().collect()
     }
 
-    /// The links of users' commands.
+    /// Returns the ids of all user links.
     pub(super) fn user_ids(&self) -> Vec<LinkId> {
         let users = self
             .links
@@ -167,24 +165,22 @@ impl LinkTable {
         users.map(|(id, _)| *id).collect()
     }
 
-    /// The peer of a link.
     pub(super) fn peer(&self, id: LinkId) -> Option<&Peer> {
         self.links.get(&id).map(|entry| entry.link.peer())
     }
 
-    /// The peer of a link, if it is a distant master or foreman that takes pushed files.
+    /// Returns the link's peer if it is a high-latency master or foreman that accepts files pushed
+    /// ahead of its requests.
     pub(super) fn distant_scheduler(&self, id: LinkId) -> Option<&Peer> {
         let LinkEntry { link, outbox, .. } = self.links.get(&id)?;
         let is_scheduler = matches!(link.peer().role, Role::Master | Role::Foreman);
         (is_scheduler && outbox.version() > LAST_VERSION && link.is_distant()).then(|| link.peer())
     }
 
-    /// The number of the link with `peer`.
     pub(super) fn id_of(&self, peer: &Peer) -> Option<LinkId> {
         self.by_peer.get(peer).copied()
     }
 
-    /// The connection to `peer`.
     pub(super) fn link_to(&self, peer: &Peer) -> Option<&Link> {
         let id = self.by_peer.get(peer)?;
         self.links.get(id).map(|entry| &entry.link)

@@ -1,4 +1,7 @@
 //! Async tasks that accept connections and run links.
+//!
+//! A peer has a control connection, whose frames go to the event loop, and a bulk connection for
+//! file contents.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,7 +42,7 @@ pub(super) enum LinkEvent {
     Down {
         link: LinkId,
     },
-    /// A parent says that another process has this one's name.
+    /// A parent reports that another process is connected under this process's name.
     NameTaken,
     /// The given foreman serves another master that has a copy of this master's state.
     OtherCopy(Peer),
@@ -50,14 +53,14 @@ pub(super) enum LinkEvent {
     },
     /// A transfer has ended.
     Fetched {
-        /// The requested contents.
+        /// The requested files.
         batch: FetchBatch,
         /// The result for each file of `batch`, in order.
         results: Vec<FetchResult>,
     },
 }
 
-/// The common environment of link tasks.
+/// State shared by all link tasks.
 #[derive(Clone, Debug)]
 pub(super) struct LinkContext {
     pub(super) events: mpsc::Sender<LinkEvent>,
@@ -81,7 +84,7 @@ pub(super) struct LinkContext {
 
 /// Accepts connections until the process shuts down, and starts a task for each.
 pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Acceptor) {
-    let (mut controls, mut bulks) = (Tasks::new(), Tasks::new());
+    let (mut control_tasks, mut bulk_tasks) = (Tasks::new(), Tasks::new());
     loop {
         let link = tokio::select! {
             link = acceptor.listener.accept() => link,
@@ -99,15 +102,15 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
             (_, None) => link.close(CloseCode::WrongRole),
             (LinkKind::Control, Some((_, relation))) => {
                 let (context, relation) = (context.clone(), *relation);
-                controls.spawn("link", async move {
+                control_tasks.spawn("link", async move {
                     let peer = link.peer().clone();
-                    if let Err(why) = context
+                    if let Err(error) = context
                         .run_control_link(link, LinkSide::Listener, relation, None)
                         .await
                     {
                         tracing::warn!(
                             %peer,
-                            %why,
+                            why = %error,
                             "a connection was closed before its first message"
                         );
                     }
@@ -116,16 +119,17 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
             // The listener itself serves certificate links.
             (LinkKind::Certificates, Some(_)) => link.close(CloseCode::Protocol),
             (LinkKind::Bulk, Some(_)) => {
-                bulks.spawn(
+                bulk_tasks.spawn(
                     "bulk connection",
                     context.clone().run_bulk_link(link, LinkSide::Listener),
                 );
             }
         }
     }
-    // Links send their last frames by themselves. Connections without a `Hello` are aborted.
+    // Wait for open links to send their last frames. Connections still waiting for a `Hello` are
+    // aborted after a timeout.
     context.open_links.closed().await;
-    timeout(CLOSE_TIMEOUT, controls.join()).await.ok();
+    timeout(CLOSE_TIMEOUT, control_tasks.join()).await.ok();
     let close_timeout = if acceptor.listener.local_address().ip().is_loopback() {
         LOOPBACK_CLOSE_TIMEOUT
     } else {
@@ -136,7 +140,7 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
         .ok();
 }
 
-/// Runs the writer of a link. During a shutdown, it soon gives up on a peer that receives nothing.
+/// Runs a link's writer. During shutdown, closes the link if the peer stops receiving.
 async fn write_until_exit(
     outbox: Arc<LinkOutbox>,
     stream: quinn::SendStream,
@@ -153,9 +157,11 @@ async fn write_until_exit(
     }
 }
 
-/// Gives a submitter the rights of an owner in a project of their own, or as its deputy.
+/// Upgrades a submitter to owner rights if they own the project or are a deputy, that is, an
+/// account that runs the project's standby.
 fn with_rights(link: Link, context: &LinkContext, owner: Option<&str>) -> Link {
-    // A deputy may not choose standbys or further deputies, so copy requests have their own check.
+    // Do not upgrade a deputy on replication links, because a deputy may not appoint standbys or
+    // other deputies. Those requests have their own check.
     let is_deputy = link.kind() != LinkKind::Copies
         && context
             .copies
@@ -201,7 +207,7 @@ impl LinkContext {
         }
     }
 
-    /// Runs one control connection from its first frame to its end.
+    /// Runs a control connection from the handshake until it closes.
     pub(super) async fn run_control_link(
         &self,
         link: Link,
@@ -220,14 +226,14 @@ impl LinkContext {
             },
             Relation::Parent | Relation::User => None,
         };
-        let greeted = exchange_hello(&link, side).await;
-        if let Err(HelloError::Ended(CloseReason::Closed(CloseCode::NameTaken))) = &greeted
+        let handshake = exchange_hello(&link, side).await;
+        if let Err(HelloError::Ended(CloseReason::Closed(CloseCode::NameTaken))) = &handshake
             && self.credentials.peer().role == Role::Worker
         {
-            // If the loop has ended, the process is leaving.
+            // Ignore the error, which means that the process is already shutting down.
             self.events.send(LinkEvent::NameTaken).await.ok();
         }
-        let (sending, frames) = greeted?;
+        let (send_stream, frames) = handshake?;
         let _open_link = self.open_links.subscribe();
         let id = LinkId(self.next_link_id.fetch_add(1, Ordering::Relaxed));
         let outbox = Arc::new(LinkOutbox::new(frames.version()));
@@ -249,7 +255,7 @@ impl LinkContext {
         let shutting_down = self.shutting_down.clone();
         tasks.spawn(
             "link writer",
-            write_until_exit(Arc::clone(&outbox), sending, link.clone(), shutting_down),
+            write_until_exit(Arc::clone(&outbox), send_stream, link.clone(), shutting_down),
         );
         tokio::select! {
             () = self.read_frames(id, frames, &link, relation) => {}
@@ -275,15 +281,15 @@ impl LinkContext {
     }
 
     /// Logs why a link has ended, and tells the event loop if a foreman has refused this process.
-    async fn report_end(&self, peer: &Peer, relation: Relation, why: &CloseReason) {
+    async fn report_end(&self, peer: &Peer, relation: Relation, reason: &CloseReason) {
         if relation == Relation::User {
-            return tracing::debug!(%peer, %why, "user link closed");
+            return tracing::debug!(%peer, why = %reason, "user link closed");
         }
-        tracing::info!(%peer, %why, "link closed");
-        if *why != CloseReason::Closed(CloseCode::OtherCopy) {
+        tracing::info!(%peer, why = %reason, "link closed");
+        if *reason != CloseReason::Closed(CloseCode::OtherCopy) {
             return;
         }
-        // Only a foreman is trusted to fence a master.
+        // Only a foreman is trusted to stop (fence) a master. In any other case, just log an error.
         if (self.credentials.peer().role, peer.role) == (Role::Master, Role::Foreman) {
             self.events
                 .send(LinkEvent::OtherCopy(peer.clone()))
@@ -314,8 +320,8 @@ impl LinkContext {
                     link.close(CloseCode::Protocol);
                     return;
                 }
-                Ok(Frame::Addresses(told)) if relation == Relation::Parent => {
-                    self.addresses.learn(&told, &self.credentials);
+                Ok(Frame::Addresses(addresses)) if relation == Relation::Parent => {
+                    self.addresses.learn(&addresses, &self.credentials);
                 }
                 Ok(frame) => {
                     if let (Frame::MasterProcess(process), Role::Master) = (&frame, peer.role) {
@@ -340,8 +346,8 @@ impl LinkContext {
                     }
                 }
                 Err(FrameError::Closed) => return,
-                Err(why @ (FrameError::Wire(_) | FrameError::Denied { .. })) => {
-                    tracing::warn!(%peer, %why, "closing a link");
+                Err(error @ (FrameError::Wire(_) | FrameError::Denied { .. })) => {
+                    tracing::warn!(%peer, why = %error, "closing a link");
                     link.close(CloseCode::Protocol);
                     return;
                 }
@@ -370,13 +376,13 @@ impl LinkContext {
                     backoff = Backoff::default();
                 }
                 Ok(link) => link.close(CloseCode::Done),
-                Err(why) => tracing::debug!(peer = %control.peer(), %why, "no bulk connection yet"),
+                Err(error) => tracing::debug!(peer = %control.peer(), why = %error, "no bulk connection yet"),
             }
             sleep(backoff.next_wait()).await;
         }
     }
 
-    /// Runs one bulk connection to its end.
+    /// Serves a bulk connection until it closes.
     async fn run_bulk_link(self, link: Link, side: LinkSide) {
         if link.is_parallel() {
             return Box::pin(parallel::accept(link, &self.connections, self.store)).await;
@@ -386,13 +392,15 @@ impl LinkContext {
             None => link,
         };
         let _guard = match link.peer().role {
-            // Nothing is fetched from users, and several commands of one user may be connected at once.
+            // Keep user connections out of the pool: nothing is fetched from users, and one user
+            // may have several commands connected at once.
             Role::User | Role::Submitter | Role::Observer => None,
             Role::Master | Role::Foreman | Role::Worker | Role::Catalog => {
                 Some(self.connections.insert(link.clone()))
             }
         };
-        // Boxed, so that the links of a parent's children do not carry its state.
+        // Only the dialling side opens parallel connections. The future is boxed, so that accepted
+        // links do not pay for its size.
         let add_connections =
             async { parallel::maintain(&link, &self.credentials, &self.store).await };
         tokio::select! {
@@ -416,7 +424,8 @@ impl LinkContext {
 
 /// How long a shutdown waits for link tasks that have no frames left to send.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(600);
-/// The time to wait until all peers know that the listener is closed. Its address is free again then.
+/// How long to wait for all peers to learn that the listener has closed, after which its address is
+/// free again.
 const LISTENER_CLOSE_TIMEOUT: Duration = Duration::from_millis(900);
 /// The listener's close timeout on loopback, where no packet needs to be retransmitted.
 const LOOPBACK_CLOSE_TIMEOUT: Duration = Duration::from_millis(20);

@@ -1,7 +1,7 @@
-//! Chooses between two masters with the same name that a foreman can reach, and notifies the master
-//! that has been replaced.
+//! Resolves split brain at a foreman: if it can reach two masters with the same name, it works out
+//! which has been replaced and notifies that master.
 //!
-//! The other master is queried on a separate connection, because a second control link would
+//! The second master is queried over a replication connection, because a second control link would
 //! supersede the first.
 
 use std::cmp::Ordering;
@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::copy_request::ask;
 
-/// The process of each master that this foreman serves, or served last.
+/// For each master name, the process that this foreman is serving or served last.
 #[derive(Clone, Debug)]
 pub(super) struct LinkedMasters {
     clock: Clock,
@@ -43,13 +43,13 @@ impl LinkedMasters {
         }
     }
 
-    /// Notes the process at the other end of a link.
+    /// Records which master process is at the other end of `link`.
     pub fn note(&self, link: &Link, process: MasterProcess) {
         let mut known = self.lock();
-        let before = known
+        let previous = known
             .get(link.peer())
             .filter(|known| known.process.process == process.process);
-        let since = before.map_or_else(|| self.clock.now(), |known| known.since);
+        let since = previous.map_or_else(|| self.clock.now(), |known| known.since);
         known.insert(
             link.peer().clone(),
             KnownMaster {
@@ -60,7 +60,7 @@ impl LinkedMasters {
         );
     }
 
-    /// Notes the end of the link to a peer.
+    /// Records that the link to `peer` has closed.
     pub fn disconnect(&self, peer: &Peer) {
         if let Some(known) = self.lock().get_mut(peer) {
             known.link = None;
@@ -87,25 +87,26 @@ impl LinkedMasters {
         address: SocketAddr,
         credentials: &Credentials,
     ) -> Option<()> {
-        let mut other = ask(address, credentials, &CopyRequest::Identify)
+        let mut rival = ask(address, credentials, &CopyRequest::Identify)
             .await
             .ok()?;
-        let (Reply::Process(running), true) = (&other.reply, other.link.peer() == peer) else {
+        let (Reply::Process(rival_process), true) = (&rival.reply, rival.link.peer() == peer) else {
             return None;
         };
-        // A link that has just been opened has not named its process yet.
-        let (linked, known) = loop {
+        // Wait until the connected master has identified its process, which a new link may not have
+        // done yet.
+        let (current_link, known) = loop {
             let known = self.lock().get(peer).cloned();
             match known.and_then(|known| Some((known.link.clone()?, known))) {
                 Some(found) => break found,
                 None => sleep(POLL_INTERVAL).await,
             }
         };
-        match running.rank(known.process, self.clock.now().since(known.since))? {
-            Ordering::Greater => linked.close(CloseCode::OtherCopy),
+        match rival_process.rank(known.process, self.clock.now().since(known.since))? {
+            Ordering::Greater => current_link.close(CloseCode::OtherCopy),
             Ordering::Less => {
-                stream::write(&mut other.sending, &[1]).await.ok()?;
-                other.link.closed().await;
+                stream::write(&mut rival.sending, &[1]).await.ok()?;
+                rival.link.closed().await;
             }
             Ordering::Equal => {}
         }

@@ -1,5 +1,6 @@
-//! The state that a master's event loop shares with the async tasks that mirror, back up and fence
-//! the master.
+//! The state that a master's event loop shares with its replication tasks. These tasks mirror the
+//! master to a standby, take backups, and fence (stop) the master once another process has taken
+//! over.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,7 +26,8 @@ pub struct MirrorFeed {
     changed: Notify,
 }
 
-/// The shared state. One lock covers `last` and `limit`, so no record escapes a new limit.
+/// The shared state. One lock covers both `last` and `limit`, so that no record can be appended
+/// while a new limit is being computed.
 #[derive(Debug)]
 pub(crate) struct FeedState {
     /// The last record of the journal.
@@ -34,25 +36,27 @@ pub(crate) struct FeedState {
     pub durable: Lsn,
     /// The last record that may be acknowledged.
     pub limit: Lsn,
-    /// What the standby has not confirmed; none without a standby, or if it was too far behind.
+    /// Changes that the standby has not confirmed. `None` if there is no standby or it fell too far
+    /// behind.
     pub backlog: Option<Backlog>,
-    /// The backups under way. No file is deleted meanwhile.
+    /// Number of running backups. No file is deleted while this is non-zero.
     pub backups: u32,
     /// The host and the state of the standby, and the last record that it has confirmed.
     pub standby: Option<(String, StandbyState, Lsn)>,
-    /// The last host that was not allowed as the standby, with the time and its key.
+    /// The time, name and key of the last host that was refused as a standby.
     pub refused: Option<(Time, String, Digest)>,
-    /// Whether the owner has denied the last standby, which is therefore not shown as lost.
+    /// Whether the owner has revoked the last standby's permission, in which case the status does
+    /// not show it as lost.
     pub is_standby_denied: bool,
     /// The keys of the standby hosts whose accounts have an owner's rights.
     pub deputies: Vec<Digest>,
-    /// The addresses of each standby's host to which the primary could not connect.
+    /// Standby hosts that the primary could not connect to, with the addresses that it tried.
     pub unreachable: BTreeMap<String, Vec<String>>,
-    /// The sites whose rules exclude the project, each with the time at which it has last said so.
+    /// Sites whose rules exclude this project, with the time of each site's last report.
     pub excluding_sites: BTreeMap<String, Time>,
     /// Whether users are to be disconnected, so that they look for a successor.
     pub redirects_users: bool,
-    /// The reason to stop.
+    /// Set once this master has been replaced and must stop.
     pub successor: Option<SuccessorNotice>,
 }
 
@@ -63,7 +67,7 @@ impl FeedState {
     }
 }
 
-/// How a master has learned that another process has taken its place.
+/// How a master learned that another process has taken over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SuccessorNotice {
     /// The catalog names a successor. Contains its epoch, if known.
@@ -103,7 +107,7 @@ impl fmt::Display for SuccessorNotice {
 }
 
 impl MirrorFeed {
-    /// Returns whether the peer is a command of an account that has an owner's rights in this project.
+    /// Returns whether the peer is a submitter on one of the hosts in `deputies`.
     pub(crate) fn is_deputy(&self, link: &Link) -> bool {
         link.peer().role == Role::Submitter
             && link
@@ -151,7 +155,7 @@ impl MirrorFeed {
         self.change(|state| state.fence(successor));
     }
 
-    /// Waits until the event loop has added something, or for `timeout`. Blocks.
+    /// Blocks until the event loop calls `flush` or `timeout` expires.
     pub(crate) fn wait<'a>(
         &self,
         state: MutexGuard<'a, FeedState>,
@@ -168,7 +172,7 @@ impl MirrorFeed {
         self.changed.notified().await;
     }
 
-    /// Returns the last record that may be acknowledged if it is durable here.
+    /// Returns the last record that may be acknowledged once it is locally durable.
     pub(super) fn limit(&self) -> Lsn {
         let state = self.lock();
         if state.successor.is_some() {
@@ -197,7 +201,8 @@ impl MirrorFeed {
         }
     }
 
-    /// Ends a turn of the event loop.
+    /// Publishes the last durable record and wakes the sender threads. Called at the end of each
+    /// event loop iteration.
     pub(super) fn flush(&self, durable: Lsn) {
         let mut state = self.lock();
         state.durable = durable;
@@ -206,7 +211,7 @@ impl MirrorFeed {
         }
     }
 
-    /// Adds the standby to a status.
+    /// Adds the standby's state and any related warnings to a status reply.
     pub(super) fn fill_status(&self, now: Time, reply: &mut StatusReply) {
         let feed = self.lock();
         let standby = feed
@@ -223,13 +228,13 @@ impl MirrorFeed {
                 lag,
             })
         });
-        let silent = reply
+        let unresponsive = reply
             .standby
             .as_deref()
             .filter(|standby| matches!(standby.state, StandbyState::Blocking | StandbyState::Lost));
         reply
             .notes
-            .extend(silent.map(|standby| NoteKind::StandbySilent(standby.clone()).into()));
+            .extend(unresponsive.map(|standby| NoteKind::StandbySilent(standby.clone()).into()));
         if let Some((_, host, key)) = feed
             .refused
             .as_ref()
@@ -251,14 +256,14 @@ impl MirrorFeed {
         }
     }
 
-    /// Returns the sites that have lately said that their rules exclude the project.
+    /// Returns the sites that have recently reported that their rules exclude this project.
     pub(super) fn excluding_sites(&self, now: Time) -> Vec<String> {
         let sites = &mut self.lock().excluding_sites;
-        sites.retain(|_, told| now.since(*told) < REFUSAL_SHOWN);
+        sites.retain(|_, reported_at| now.since(*reported_at) < REFUSAL_SHOWN);
         sites.keys().cloned().collect()
     }
 }
 
-/// How long the status shows a refused standby or an excluding site. Both repeat their requests at
-/// shorter intervals.
+/// How long the status shows a refused standby or a site that excludes the project. Both repeat
+/// their requests more often than this.
 const REFUSAL_SHOWN: Span = Span::secs(15);

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use muster_proto::{Digest, LinkId, Lsn};
 
-/// Effects in the order in which they may happen: by record, then by arrival.
+/// A queue of effects, ordered by the record that each waits for and then by arrival.
 #[derive(Debug)]
 pub(crate) struct PendingEffects<E> {
     waiting: VecDeque<(Lsn, E)>,
@@ -31,12 +31,12 @@ pub(super) enum Effect {
         /// Header and payload.
         bytes: Vec<u8>,
     },
-    /// Remove contents from the store.
+    /// Delete a file from the store.
     Forget(Digest),
 }
 
 impl PendingEffects<Effect> {
-    /// Cancels the pending removal of contents that are wanted again. O(n) in the pending effects.
+    /// Cancels the pending deletion of files that are needed again. Takes linear time.
     pub(super) fn cancel_forget(&mut self, is_wanted: impl Fn(&Digest) -> bool) {
         self.waiting
             .retain(|(_, effect)| !matches!(effect, Effect::Forget(old) if is_wanted(old)));
@@ -46,17 +46,17 @@ impl PendingEffects<Effect> {
 impl<E> PendingEffects<E> {
     /// Queues `effect` until `lsn` is durable.
     ///
-    /// O(1) for records in order, which is how state machines make them.
+    /// Takes constant time if `lsn` never decreases, which is the usual case.
     pub(crate) fn push(&mut self, lsn: Lsn, effect: E) {
-        let at = match self.waiting.back() {
+        let index = match self.waiting.back() {
             Some((last, _)) if *last > lsn => {
                 // Insert after other effects that wait for the same record, to preserve their
                 // order.
-                self.waiting.partition_point(|(held, _)| *held <= lsn)
+                self.waiting.partition_point(|(queued_lsn, _)| *queued_lsn <= lsn)
             }
             Some(_) | None => self.waiting.len(),
         };
-        self.waiting.insert(at, (lsn, effect));
+        self.waiting.insert(index, (lsn, effect));
     }
 
     /// Returns whether an effect gated on `lsn` may bypass the queue. It must not overtake a queued
@@ -79,7 +79,6 @@ impl<E> PendingEffects<E> {
         first.map(|(_, effect)| effect)
     }
 
-    /// Returns whether no effects are pending.
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -115,8 +114,9 @@ mod tests {
         assert!(pending.is_empty());
     }
 
-    /// The journal's thread advances while the loop handles inputs. An `Assign` that overtook another
-    /// would lack its template.
+    /// A record can become durable while the event loop is handling inputs. Later frames must still
+    /// queue, because an `Assign` that overtook an earlier one would arrive before the task
+    /// template that it refers to.
     #[test]
     fn an_effect_does_not_overtake_those_whose_record_has_just_become_durable() {
         let mut pending = PendingEffects::<u8>::default();

@@ -1,32 +1,34 @@
-//! Chooses the files to push to a distant peer together with a frame.
+//! Chooses files to send along with a frame, before the peer requests them. This saves a round trip
+//! on high-latency links.
 
 use muster_proto::outcome::AttemptEnd;
 use muster_proto::wire::Frame;
 use muster_transfer::push::Pushes;
 
-/// Whether the receiver of a frame may request files because of it.
+/// Returns whether `frame` can refer to files that its receiver will need.
 pub(super) fn may_name_files(frame: &Frame) -> bool {
     matches!(frame, Frame::Assign(_) | Frame::Reports(_))
 }
 
-/// Pushes the inputs of tasks that can start at once, and the files of results.
+/// Pushes the inputs of assigned tasks that have no dependencies, and the output files of reported
+/// results.
 pub(super) fn push_files(frame: &Frame, pushes: &Pushes) {
     if let Frame::Assign(assign) = frame {
-        let shared = assign
+        let template_inputs = assign
             .templates
             .iter()
             .flat_map(|(_, template)| template.files());
-        let ready = assign
+        let ready_tasks = assign
             .tasks
             .iter()
             .filter(|task| task.body.dependencies.is_empty());
-        let own = ready.flat_map(|task| task.body.files());
-        pushes.push(shared.chain(own).map(|input| input.file));
+        let task_inputs = ready_tasks.flat_map(|task| task.body.files());
+        pushes.push(template_inputs.chain(task_inputs).map(|input| input.file));
     } else if let Frame::Reports(frame) = frame {
         let results = frame.reports.iter().filter_map(|report| match &report.end {
-            AttemptEnd::Ran(ran) => Some(ran),
+            AttemptEnd::Ran(result) => Some(result),
             AttemptEnd::Lost(_) | AttemptEnd::TooLarge(_) => None,
         });
-        pushes.push(results.flat_map(|ran| ran.travelling()));
+        pushes.push(results.flat_map(|result| result.travelling()));
     }
 }

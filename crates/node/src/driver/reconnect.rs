@@ -1,5 +1,5 @@
-//! Maintains the links to parents: dials, redials with exponential back-off, and follows the list
-//! of parents.
+//! Maintains the links to this process's parents, the masters and foremen that it takes work from.
+//! Redials with exponential back-off, and tracks changes to the list of parents.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -45,7 +45,8 @@ pub(super) async fn maintain_parents(mut context: LinkContext, parents: Parents)
     let mut maintained: Vec<(Parent, watch::Sender<Option<Parent>>)> = Vec::new();
     while !*context.shutting_down.borrow() {
         let list = wanted.borrow_and_update().clone();
-        // A parent that is no longer listed may still be linked, and may be listed again before that link ends.
+        // Keep an entry until its task exits, because an unlisted parent may still be connected and
+        // may be listed again.
         maintained.retain(|(_, target)| !target.is_closed());
         for (parent, target) in &maintained {
             if !list.iter().any(|wanted| wanted.is_same(parent)) {
@@ -90,7 +91,7 @@ async fn maintain_link(
     let mut address_index = 0;
     // The addresses that the parent's name currently resolves to.
     let mut addresses = Vec::new();
-    // The project of the master that has answered last.
+    // The project of the most recently connected master.
     let mut project: Option<String> = None;
     while !*context.shutting_down.borrow() {
         let Some(parent) = target.borrow_and_update().clone() else {
@@ -100,7 +101,7 @@ async fn maintain_link(
         if address_index > 0 {
             look_up_again(&mut addresses, &parent).await;
         }
-        let mut known = if addresses.is_empty() {
+        let mut candidates = if addresses.is_empty() {
             parent.addresses.clone()
         } else {
             addresses.clone()
@@ -110,10 +111,10 @@ async fn maintain_link(
             .filter(|_| !last_error.is_empty() && parent.peer.is_none())
         {
             rules
-                .add_registered(&mut known, project, &context.credentials)
+                .add_registered(&mut candidates, project, &context.credentials)
                 .await;
         }
-        let Some(address) = known.get(address_index % known.len().max(1)).copied() else {
+        let Some(address) = candidates.get(address_index % candidates.len().max(1)).copied() else {
             return;
         };
         context.credentials.add_parent(address);
@@ -123,20 +124,20 @@ async fn maintain_link(
             _ = context.shutting_down.wait_for(|is_set| *is_set) => return,
         };
         let state = link_log::failure_state(dialled.as_ref().err());
-        let why = match dialled {
+        let error = match dialled {
             Ok(link) => {
                 project = (link.peer().role == Role::Master).then(|| link.peer().name.clone());
                 rules
                     .use_link(&mut context, link, &parent, address, &mut target)
                     .await
             }
-            Err(why) => Some(why.to_string()),
+            Err(error) => Some(error.to_string()),
         };
-        match why {
-            // A parent may be unreachable for days. Each new reason is logged once.
-            Some(why) if why != last_error => {
-                tracing::warn!(address = %muster_transport::route::describe(address), link_state = %state, %why, "cannot reach a parent; trying again");
-                last_error = why;
+        match error {
+            // Log only when the error changes, because a parent may be unreachable for days.
+            Some(error) if error != last_error => {
+                tracing::warn!(address = %muster_transport::route::describe(address), link_state = %state, why = %error, "cannot reach a parent; trying again");
+                last_error = error;
                 address_index += 1;
             }
             Some(_) => address_index += 1,
@@ -156,11 +157,12 @@ async fn maintain_link(
     }
 }
 
-/// Looks up the name of a parent that was not reached. Without an answer, the earlier addresses stay.
+/// Resolves an unreachable parent's host name again. Leaves `addresses` unchanged if the lookup
+/// fails.
 async fn look_up_again(addresses: &mut Vec<SocketAddr>, parent: &Parent) {
     if let Some(name) = &parent.name {
         let mut found = resolve(std::slice::from_ref(name)).await;
-        // Earlier releases listen by IPv4 only.
+        // Try IPv4 first, because older releases do not listen on IPv6.
         found.sort_by_key(SocketAddr::is_ipv6);
         if !found.is_empty() {
             *addresses = found;
@@ -168,7 +170,7 @@ async fn look_up_again(addresses: &mut Vec<SocketAddr>, parent: &Parent) {
     }
 }
 
-/// Which links to parents are used.
+/// Shared state that decides whether a link to a parent is kept.
 #[derive(Clone)]
 struct LinkRules {
     closes_unwanted: bool,
@@ -178,7 +180,7 @@ struct LinkRules {
 }
 
 impl LinkRules {
-    /// Adds the addresses that the catalog has for a project: its master may have moved.
+    /// Adds the project's addresses from the catalog, in case its master has moved.
     async fn add_registered(
         &self,
         addresses: &mut Vec<SocketAddr>,
@@ -197,7 +199,9 @@ impl LinkRules {
         }
     }
 
-    /// Uses a new link until it ends, unless there is a reason not to. Returns what went wrong before the first message.
+    /// Serves a new link until it closes, unless the peer is unexpected, excluded by the site's
+    /// rules, or already connected. Returns an error message if the link failed before its first
+    /// message.
     async fn use_link(
         &self,
         context: &mut LinkContext,
@@ -207,8 +211,8 @@ impl LinkRules {
         target: &mut watch::Receiver<Option<Parent>>,
     ) -> Option<String> {
         let peer = link.peer().clone();
-        let is_other = parent.peer.as_ref().is_some_and(|wanted| *wanted != peer);
-        if is_other {
+        let is_unexpected = parent.peer.as_ref().is_some_and(|wanted| *wanted != peer);
+        if is_unexpected {
             link.close(CloseCode::Done);
             return Some(format!(
                 "an unexpected peer, {peer}, answers at this address"
@@ -244,18 +248,18 @@ impl LinkRules {
         self.linked.send_modify(|linked| {
             linked.insert(peer.clone());
         });
-        let why = self
+        let error = self
             .serve(context, link, parent, address, target.clone())
             .await;
         context.masters.disconnect(&peer);
         self.linked.send_modify(|linked| {
             linked.remove(&peer);
         });
-        why
+        error
     }
 
-    /// Serves a link until it ends: by itself, because the parent is no longer listed or allowed, or because there is a better way to
-    /// it.
+    /// Serves a link until it closes. Also closes the link if the parent moves, is no longer listed
+    /// or allowed, or becomes reachable over UDP instead of TCP.
     async fn serve(
         &self,
         context: &LinkContext,
@@ -264,15 +268,15 @@ impl LinkRules {
         address: SocketAddr,
         target: watch::Receiver<Option<Parent>>,
     ) -> Option<String> {
-        let by_tcp = (link.carrier() == Carrier::Tcp).then(|| link.clone());
+        let tcp_link = (link.carrier() == Carrier::Tcp).then(|| link.clone());
         let moved = close_when_moved(context, link.clone(), address, target.clone());
         let unwanted = close_when_unwanted(link.clone(), target, self.closes_unwanted);
         let excluded = close_when_excluded(link.clone(), self.project_rules.clone());
-        let path = prefer_udp(by_tcp, address, &context.credentials);
+        let udp_probe = prefer_udp(tcp_link, address, &context.credentials);
         let parent = Some((parent, address));
-        let attended = context.run_control_link(link, LinkSide::Dialer, Relation::Parent, parent);
-        let (ended, (), (), (), ()) = tokio::join!(attended, unwanted, moved, excluded, path);
-        ended.err().map(|why| why.to_string())
+        let control = context.run_control_link(link, LinkSide::Dialer, Relation::Parent, parent);
+        let (result, (), (), (), ()) = tokio::join!(control, unwanted, moved, excluded, udp_probe);
+        result.err().map(|error| error.to_string())
     }
 }
 
@@ -287,11 +291,12 @@ async fn report_exclusion(address: SocketAddr, master: &Peer, credentials: &Cred
     }
 }
 
-/// A master shows an exclusion for 15 seconds.
+/// How often an exclusion is reported. This is shorter than the 15 seconds for which a master
+/// displays it.
 const EXCLUSION_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Closes the link to a master when the catalog has other addresses for it: another process has
-/// taken over. Returns when the link has ended.
+/// Closes the link to a master when the catalog lists different addresses for it, which means that
+/// another process has taken over. Returns once the link is closed.
 async fn close_when_moved(
     context: &LinkContext,
     link: Link,
@@ -304,17 +309,17 @@ async fn close_when_moved(
             && !parent.addresses.contains(&address)
     };
     let moved = async {
-        let new = target
+        let new_address = target
             .wait_for(|parent| parent.as_ref().is_some_and(is_moved))
             .await
             .ok()
             .and_then(|parent| parent.as_ref()?.addresses.first().copied());
-        let Some(new) = new else {
+        let Some(new_address) = new_address else {
             return std::future::pending().await;
         };
         context
             .masters
-            .compare(link.peer(), new, &context.credentials)
+            .compare(link.peer(), new_address, &context.credentials)
             .await;
         link.close(CloseCode::Done);
     };
@@ -324,13 +329,13 @@ async fn close_when_moved(
     }
 }
 
-/// The time limit for asking the catalog where a master has gone.
+/// Time limit for looking up a master's new address in the catalog.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Closes a TCP link once its peer answers over UDP, so that the next link uses UDP.
-async fn prefer_udp(by_tcp: Option<Link>, address: SocketAddr, credentials: &Credentials) {
-    let Some(link) = by_tcp else { return };
-    let reached = async {
+async fn prefer_udp(tcp_link: Option<Link>, address: SocketAddr, credentials: &Credentials) {
+    let Some(link) = tcp_link else { return };
+    let udp_works = async {
         sleep(UDP_INTERVAL).await;
         while !answers_by_udp(address, credentials).await {
             sleep(UDP_INTERVAL).await;
@@ -338,14 +343,14 @@ async fn prefer_udp(by_tcp: Option<Link>, address: SocketAddr, credentials: &Cre
     };
     tokio::select! {
         _ = link.closed() => {}
-        () = reached => {
+        () = udp_works => {
             tracing::info!(peer = %link.peer(), "UDP works again: replacing the TCP link with a UDP link");
             link.finish(CloseCode::Superseded).await;
         }
     }
 }
 
-/// The interval at which a process that is linked by TCP tries UDP.
+/// How often a process that is connected over TCP checks whether UDP works.
 const UDP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Closes a link when the rules of the site exclude its project. Returns when the link has ended.
@@ -370,8 +375,8 @@ async fn close_when_unwanted(
 ) {
     let unwanted = async {
         // If the sender is gone, the process is shutting down and closes its links itself.
-        let is_over = target.wait_for(Option::is_none).await.is_err();
-        if is_over || !closes_unwanted {
+        let is_sender_dropped = target.wait_for(Option::is_none).await.is_err();
+        if is_sender_dropped || !closes_unwanted {
             std::future::pending::<()>().await;
         }
     };

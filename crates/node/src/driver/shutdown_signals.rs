@@ -10,7 +10,8 @@ use muster_transport::runtime::spawn_long;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Returns a future that is ready when this process receives a signal by which people and batch systems end programs.
+/// Returns a future that completes when this process receives a termination signal from a user or
+/// batch system.
 ///
 /// A signal that was ignored at startup stays ignored, so that `nohup` works.
 ///
@@ -18,15 +19,16 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Fails if the signal handlers cannot be installed.
 ///
 /// # Panics
-/// Outside a tokio runtime.
+/// Panics if called outside a tokio runtime.
 pub fn listen_for_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Send>>> {
     let status = fs::read_to_string("/proc/self/status")?;
     let ignored = ignored_signals(&status);
-    // PBS can only signal a whole job, so pools stop a worker with a signal that tasks ignore.
-    let from_pool = crate::host::variable("PBS_JOBID").map(|_| Signal::URG);
+    // Under PBS, also listen for SIGURG. PBS can only signal a whole job, so a pool stops its
+    // worker with this signal, which tasks ignore.
+    let pbs_signal = crate::host::variable("PBS_JOBID").map(|_| Signal::URG);
     let signals = ENDING_SIGNALS
         .into_iter()
-        .chain(from_pool)
+        .chain(pbs_signal)
         .map(Signal::as_raw);
     let signals = signals.filter(|number| ignored & (1 << (number - 1)) == 0);
     let signals = signals.map(|number| Ok((number, signal(SignalKind::from_raw(number))?)));
@@ -44,8 +46,8 @@ pub fn listen_for_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Sen
     })))
 }
 
-/// Like [`listen_for_shutdown`], but also ends the process if its shutdown is stuck on a stalled
-/// disk after ten seconds (D2). That is as safe as a crash.
+/// Like [`listen_for_shutdown`], but also forces the process to exit within ten seconds, even if a
+/// disk has stalled (guarantee D2). This is safe because daemons tolerate crashes.
 ///
 /// # Errors
 /// Fails if the signal handlers cannot be installed.
@@ -57,23 +59,24 @@ pub(crate) fn listen_for_prompt_shutdown() -> io::Result<Pin<Box<dyn Future<Outp
     }))
 }
 
-/// Ends the process after `delay`. Its clean-up takes that long only on a stalled disk.
+/// Forces the process to exit after `delay`, in case its clean-up is stuck on a stalled disk.
 pub(crate) fn exit_after(delay: Duration) {
     spawn_long("exit", move || {
-        // The event loop and its timers may be gone by the deadline.
+        // Sleep on a thread, because the runtime and its timers may be gone by the deadline.
         thread::sleep(delay);
         std::process::exit(0)
     });
 }
 
-/// Returns the ignored signals of a process from its `/proc/PID/status`: a set of bits, the lowest for signal 1.
+/// Parses the mask of ignored signals from `/proc/PID/status`. Bit 0 stands for signal 1.
 fn ignored_signals(status: &str) -> u64 {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
     ignored.unwrap_or(0)
 }
 
-/// SIGHUP comes when a terminal closes, SIGUSR1, SIGUSR2 and SIGXCPU before a batch system's limit.
+/// The signals that start a shutdown. SIGHUP arrives when a terminal closes. Batch systems send
+/// SIGUSR1, SIGUSR2 or SIGXCPU shortly before a job reaches its limit.
 pub(crate) const ENDING_SIGNALS: [Signal; 6] = [
     Signal::TERM,
     Signal::INT,

@@ -9,18 +9,19 @@ use tokio::sync::watch;
 
 use super::journal_writer::JournalWriter;
 
-/// What the state machine has last been told.
+/// Polls for stalled disks, and remembers what was last reported to the state machine.
 #[derive(Debug, Default)]
 pub(super) struct StallWatch {
     told: DiskStalls,
     was_behind: bool,
     next_check: Time,
-    /// Makes links hold back results and submits. Questions such as `status` still pass.
+    /// While true, links hold back results and submissions. Queries such as `status` still get
+    /// through.
     pub is_journal_full: watch::Sender<bool>,
 }
 
 impl StallWatch {
-    /// Returns the condition of the disks if it has changed.
+    /// Returns the current stalls if they differ from the last report.
     pub fn check(
         &mut self,
         now: Time,
@@ -38,36 +39,36 @@ impl StallWatch {
             return None;
         }
         self.next_check = now + CHECK_INTERVAL;
-        let found = DiskStalls {
+        let current = DiskStalls {
             disks: stalls::stalled_disks(),
             holds_work: is_behind
                 || store.is_stalled()
                 || journal.is_some_and(JournalWriter::is_stalled),
         };
-        let mut has_changed = found.holds_work != self.told.holds_work;
-        for dir in dirs_only_in(&found, &self.told) {
+        let mut has_changed = current.holds_work != self.told.holds_work;
+        for dir in dirs_only_in(&current, &self.told) {
             tracing::warn!(dir, "a disk does not answer; waiting for it");
             has_changed = true;
         }
-        for dir in dirs_only_in(&self.told, &found) {
+        for dir in dirs_only_in(&self.told, &current) {
             tracing::info!(dir, "the disk answers again");
             has_changed = true;
         }
-        self.told = found;
+        self.told = current;
         has_changed.then(|| self.told.clone())
     }
 
-    /// Returns how soon to check again while something is wrong.
+    /// Returns how soon to check again, or `None` if nothing is stalled.
     pub fn poll_interval(&self) -> Option<Duration> {
         (self.told != DiskStalls::default()).then(|| Duration::from_micros(CHECK_INTERVAL.0))
     }
 }
 
-fn dirs_only_in<'a>(one: &'a DiskStalls, other: &DiskStalls) -> impl Iterator<Item = &'a str> {
-    one.disks
+fn dirs_only_in<'a>(left: &'a DiskStalls, right: &DiskStalls) -> impl Iterator<Item = &'a str> {
+    left.disks
         .iter()
         .map(|disk| disk.dir.as_str())
-        .filter(|dir| other.disks.iter().all(|disk| disk.dir != *dir))
+        .filter(|dir| right.disks.iter().all(|disk| disk.dir != *dir))
 }
 
 const CHECK_INTERVAL: Span = Span::millis(250);

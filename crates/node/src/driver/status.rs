@@ -1,4 +1,5 @@
-//! Fills in the parts of a status reply that only the driver knows.
+//! Fills in the parts of a status reply that only the driver knows, such as link statistics and
+//! notes (the warnings that `muster status` prints).
 
 use std::fs;
 
@@ -49,62 +50,62 @@ pub(super) fn fill_status(
             peer: peer.clone(),
             time,
         }));
-        // A link to a parent is reported by the parent.
+        // Only report links to children, because each parent reports its own links.
         if status.is_below {
             notes.extend(notes_of_path(peer, link));
         }
     }
-    // Thousands of links that fail at once would not fit a reply.
-    let more = notes.len().saturating_sub(NOTES_MAX);
+    // Limit the notes, because thousands of links may fail at once and would not fit in a reply.
+    let omitted_count = notes.len().saturating_sub(NOTES_MAX);
     notes.truncate(NOTES_MAX);
-    notes.extend(NoteKind::omitted(more, OmittedItems::LinkNotes));
+    notes.extend(NoteKind::omitted(omitted_count, OmittedItems::LinkNotes));
     notes.extend(journal_error.map(|error| NoteKind::JournalFailed {
         error: error.to_owned(),
     }));
     reply.notes.extend(notes.into_iter().map(Sentence::from));
 }
 
-/// Adds the sites that have no link to the master: the `excluding` sites, and sites that are
-/// expected to connect.
+/// Adds notes about sites that are not connected to the master: sites whose rules exclude the
+/// project, and sites that should have connected.
 pub(super) fn add_missing_sites(
     reply: &mut StatusReply,
     addresses: &super::AddressBook,
-    mut excluding: Vec<String>,
+    mut excluding_sites: Vec<String>,
 ) {
     let is_linked = |site: &str| {
         let peers = reply.links.iter().map(|link| &link.peer);
         (peers.chain(reply.sites.iter().map(|status| &status.peer))).any(|peer| peer.site == site)
     };
-    excluding.retain(|site| !is_linked(site));
+    excluding_sites.retain(|site| !is_linked(site));
     let note = addresses
-        .unreached_note(|site| is_linked(site) || excluding.iter().any(|name| name == site));
+        .unreached_note(|site| is_linked(site) || excluding_sites.iter().any(|name| name == site));
     reply.notes.splice(..0, note.map(Sentence::from));
-    if excluding.is_empty() {
+    if excluding_sites.is_empty() {
         return;
     }
-    // A site that has closed its link on purpose is not lost.
-    reply.notes.retain(|note| !matches!(note.typed().map(|note| &note.kind), Some(NoteKind::SiteLost { site }) if excluding.contains(site)));
+    // Do not report these sites as lost, because they disconnected on purpose.
+    reply.notes.retain(|note| !matches!(note.typed().map(|note| &note.kind), Some(NoteKind::SiteLost { site }) if excluding_sites.contains(site)));
     if let Some(activity) = &mut reply.activity {
         activity
             .sites
-            .retain(|site| !site.is_lost() || !excluding.contains(&site.site));
+            .retain(|site| !site.is_lost() || !excluding_sites.contains(&site.site));
     }
-    excluding.truncate(NAMED_SITES_MAX);
+    excluding_sites.truncate(NAMED_SITES_MAX);
     let has_other_sites = !reply.links.is_empty();
     reply.notes.insert(
         0,
         NoteKind::ExcludedBySites {
-            sites: excluding,
+            sites: excluding_sites,
             has_other_sites,
         }
         .into(),
     );
 }
 
-/// Adds when the certificates of this process and its host expire, and what holds up their renewal.
+/// Adds the time until this process's and its host's certificates expire, and any renewal problems.
 pub(super) fn add_certificates(reply: &mut StatusReply, credentials: &Credentials) {
     let report = credentials.report();
-    let left = Span(
+    let time_left = Span(
         report
             .expires_ms
             .saturating_sub(wall_ms())
@@ -113,9 +114,9 @@ pub(super) fn add_certificates(reply: &mut StatusReply, credentials: &Credential
     reply.certificates_left = Some(
         reply
             .certificates_left
-            .map_or(left, |below| below.min(left)),
+            .map_or(time_left, |children_left| children_left.min(time_left)),
     );
-    // A parent passes on only the first notes of a site.
+    // Insert at the front, because a parent forwards only a site's first few notes.
     let notes = report.notes.into_iter().map(Sentence::from);
     reply.notes.splice(..0, notes);
 }
@@ -123,18 +124,18 @@ pub(super) fn add_certificates(reply: &mut StatusReply, credentials: &Credential
 /// Returns notes if the link to a peer uses TCP or loses many packets.
 fn notes_of_path(peer: &Peer, link: &Link) -> impl Iterator<Item = NoteKind> {
     let statistics = link.statistics();
-    let lost = statistics.lost_packets as f64 / statistics.sent_packets.max(1) as f64;
-    let is_lossy = statistics.sent_packets >= LOSS_PACKETS_MIN && lost > LOSS_NOTED;
+    let loss_rate = statistics.lost_packets as f64 / statistics.sent_packets.max(1) as f64;
+    let is_lossy = statistics.sent_packets >= LOSS_PACKETS_MIN && loss_rate > LOSS_NOTED;
     let lossy = is_lossy.then(|| NoteKind::LinkLossy {
         peer: peer.clone(),
-        lost_per_mille: (1e3 * lost).round() as u32,
+        lost_per_mille: (1e3 * loss_rate).round() as u32,
     });
     let by_tcp =
         matches!(link.carrier(), Carrier::Tcp).then(|| NoteKind::LinkByTcp { peer: peer.clone() });
     by_tcp.into_iter().chain(lossy)
 }
 
-/// Notes about links in a reply.
+/// Maximum number of notes about links in a reply.
 const NOTES_MAX: usize = 20;
 /// The minimum number of sent packets for a meaningful loss rate.
 const LOSS_PACKETS_MIN: u64 = 1_000;
@@ -153,8 +154,8 @@ fn fill_link_status(status: &mut LinkStatus, links: &LinkTable, connections: &Co
     }
 }
 
-/// Resident memory of this process; zero if the system does not tell. The kernel generates the file within
-/// microseconds, so it may be read in the event loop.
+/// Returns this process's resident memory, or 0 if it is unknown. Safe to call in the event loop,
+/// because reading the `/proc` file takes only microseconds.
 fn rss_bytes() -> u64 {
     let Ok(text) = fs::read_to_string("/proc/self/status") else {
         return 0;
@@ -169,12 +170,13 @@ fn rss_bytes() -> u64 {
     kib.unwrap_or(0) * 1_024
 }
 
-/// Names the problems of this process's host first, because a parent passes on only the first notes.
-pub(super) fn add_host_notes(reply: &mut StatusReply, own: &Peer) {
+/// Adds notes about this host's problems. They go at the front, because a parent forwards only the
+/// first few notes.
+pub(super) fn add_host_notes(reply: &mut StatusReply, this_peer: &Peer) {
     let notes = stalls::stalled_disks()
         .into_iter()
         .map(|disk| NoteKind::DiskStalled { worker: None, disk })
-        .chain(crate::host_notes::of(&own.name));
+        .chain(crate::host_notes::of(&this_peer.name));
     reply.notes.splice(..0, notes.map(Sentence::from));
 }
 

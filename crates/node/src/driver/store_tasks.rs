@@ -21,7 +21,7 @@ use muster_transport::runtime::{housekeeping, next_tick};
 /// the store.
 pub const CLEAN_REQUEST_FILE: &str = "clean-requested";
 
-/// The last measurement of a disk, for the status.
+/// The latest disk space measurement, kept for warnings in status replies.
 #[derive(Debug, Default)]
 pub(super) struct SpaceNote {
     last: Option<DiskSpace>,
@@ -51,8 +51,8 @@ impl SpaceNote {
     }
 }
 
-/// Reports the space of the store's disk whenever it has changed, and requests to clean it.
-/// Also compacts the store's segments.
+/// Polls the store's disk. Reports changes in free space and clean-up requests from `muster disk
+/// --clean`, and compacts the segments in which small files are packed.
 pub(super) async fn watch_space(store: StoreHandle) {
     let (mut reported, mut since_ms, mut touched_ms) = (DiskSpace::UNKNOWN, wall_ms(), wall_ms());
     let disk = store.threads().disk.clone();
@@ -63,7 +63,7 @@ pub(super) async fn watch_space(store: StoreHandle) {
         } else {
             CompactionNeed::Periodic
         };
-        // After a failure, the next poll tries again.
+        // Ignore errors, because the next poll tries again.
         contents.compact(need).ok();
         if let Ok(space) = contents.measure_space(std::mem::replace(&mut since_ms, wall_ms())) {
             let has_changed =
@@ -81,7 +81,8 @@ pub(super) async fn watch_space(store: StoreHandle) {
         if request.exists() && std::fs::remove_file(request).is_ok() {
             store.report(StoreEvent::CleanRequested);
         }
-        // A disk may answer reads from its cache while all writes hang.
+        // Write occasionally to detect a stall, because a disk may serve reads from its cache while
+        // all writes hang.
         if since_ms.abs_diff(touched_ms) >= TOUCH_INTERVAL_MS {
             touched_ms = since_ms;
             let times = FileTimes::new().set_accessed(UNIX_EPOCH + Duration::from_millis(since_ms));
@@ -100,7 +101,7 @@ pub(super) async fn watch_space(store: StoreHandle) {
     housekeeping::repeat(disk, poll).await;
 }
 
-/// Carries out a request of the state machine.
+/// Saves or loads a file for the state machine.
 pub(super) async fn perform(store: StoreHandle, request: StoreRequest) {
     let event = match request {
         StoreRequest::Save(bytes) => {
@@ -117,8 +118,8 @@ pub(super) async fn perform(store: StoreHandle, request: StoreRequest) {
             let contents = Arc::clone(store.contents());
             match store.threads().run(move || load(&contents, digest)).await {
                 Ok(bytes) => break StoreEvent::Loaded(digest, bytes),
-                Err(why) => {
-                    tracing::warn!(%digest, %why, "a stored file cannot be read; trying again")
+                Err(error) => {
+                    tracing::warn!(%digest, why = %error, "a stored file cannot be read; trying again")
                 }
             }
             next_tick().await;
@@ -134,7 +135,7 @@ fn save(store: &ContentStore, contents: &[u8]) -> Result<FileRef, ContentError> 
     Ok(FileRef { digest, bytes })
 }
 
-/// Reads a file; none if it is missing or damaged.
+/// Reads a stored file. Returns `None` if it is missing or damaged.
 fn load(store: &ContentStore, digest: Digest) -> io::Result<Option<Vec<u8>>> {
     let mut contents = Vec::new();
     match store.open_object(digest) {
@@ -144,15 +145,15 @@ fn load(store: &ContentStore, digest: Digest) -> io::Result<Option<Vec<u8>>> {
     Ok((*blake3::hash(&contents).as_bytes() == digest.0).then_some(contents))
 }
 
-/// The time between two measurements of a disk with less than [`AMPLE_BYTES`] of free space.
+/// Polling interval for a disk with less than [`AMPLE_BYTES`] of free space.
 const SHORT_INTERVAL: Span = Span::secs(1);
 const AMPLE_BYTES: u64 = 4 << 30;
 
-/// The time between two measurements of a file server, which thousands of workers may ask.
+/// Polling interval for a network file system, which thousands of workers may be polling.
 const REMOTE_INTERVAL: Span = Span::secs(4);
 
-/// The time between two writes that test whether the disk answers.
+/// Interval between the writes that test whether the disk responds.
 const TOUCH_INTERVAL_MS: u64 = 10_000;
 
-/// The time for which a status mentions an exceeded quota.
+/// How long the status keeps showing an exceeded quota.
 const QUOTA_SHOWN: Span = Span::secs(60);

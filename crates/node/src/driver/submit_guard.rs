@@ -1,5 +1,5 @@
-//! Rejects submits while the journal cannot be written. The exception is a submit that the state
-//! machine has already accepted and that a user resends on a new link.
+//! Rejects task submissions while the journal cannot be written. A submission that the state
+//! machine has already accepted is let through when a user resends it on a new link.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use muster_proto::Lsn;
 use muster_proto::limits::SESSIONS_MAX;
 use muster_proto::wire::{Frame, Submit, SubmitRefusal, Submitted};
 
-/// Remembers the submits that the state machine has taken and that may not be durable yet.
+/// Remembers the submissions that were passed to the state machine and may not be durable yet.
 #[derive(Debug, Default)]
 pub(super) struct SubmitGuard {
     taken: VecDeque<TakenSubmit>,
@@ -16,11 +16,11 @@ pub(super) struct SubmitGuard {
 #[derive(Debug)]
 struct TakenSubmit {
     id: SubmitId,
-    /// The earliest journal record that may belong to this submit.
+    /// The earliest journal record that may belong to this submission.
     first_record: Lsn,
 }
 
-/// Identifies a submit, also when it is repeated on another link.
+/// Identifies a submission, even when it is resent on another link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SubmitId {
     session: u64,
@@ -28,12 +28,13 @@ struct SubmitId {
 }
 
 impl SubmitGuard {
-    /// Returns the refusal of a submit that cannot be taken now; `None` for frames that the state machine may get.
+    /// Returns a refusal if `frame` is a new submission and the journal is failing. Returns `None`
+    /// if the frame may go to the state machine.
     pub(super) fn refuse(&self, frame: &Frame, is_journal_failing: bool) -> Option<Frame> {
         let submit = submit_in(frame).filter(|_| is_journal_failing)?;
         let id = SubmitId::of(submit);
-        let is_taken = self.taken.iter().any(|taken| taken.id == id);
-        (!is_taken).then(|| {
+        let is_accepted = self.taken.iter().any(|accepted| accepted.id == id);
+        (!is_accepted).then(|| {
             Frame::from(Submitted {
                 sequence: submit.sequence,
                 result: Err(SubmitRefusal::NoSpace),
@@ -41,7 +42,8 @@ impl SubmitGuard {
         })
     }
 
-    /// Remembers `frame`, if it is a submit. The state machine gets it now and has made records up to `last` so far.
+    /// Remembers `frame` if it is a submission. Call this just before the state machine handles the
+    /// frame. `last` is the journal's last record so far.
     pub(super) fn record(&mut self, frame: &Frame, last: Lsn) {
         if let Some(submit) = submit_in(frame) {
             self.taken.push_back(TakenSubmit {
@@ -49,15 +51,16 @@ impl SubmitGuard {
                 first_record: Lsn(last.0 + 1),
             });
         }
-        // Submits that the state machine refuses have no record that would remove them.
+        // Cap the queue, because a submission that the state machine refuses writes no record and
+        // so may never be discarded.
         if self.taken.len() > SESSIONS_MAX {
             self.taken.pop_front();
         }
     }
 
-    /// Forgets the submits whose records are durable.
+    /// Forgets the submissions whose records are durable.
     pub(super) fn discard_durable(&mut self, durable: Lsn) {
-        let is_durable = |taken: &TakenSubmit| taken.first_record <= durable;
+        let is_durable = |accepted: &TakenSubmit| accepted.first_record <= durable;
         while self.taken.front().is_some_and(is_durable) {
             self.taken.pop_front();
         }

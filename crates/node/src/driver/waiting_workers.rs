@@ -1,4 +1,5 @@
-//! Runs many workers in one process, for benchmarks. Their tasks only wait.
+//! Runs many workers in one process, for benchmarks. Instead of running a task's command, they
+//! sleep.
 //!
 //! Each worker has a real state machine, driver, certificate and connections. The workers share one
 //! store, and neither measure its disk nor renew their certificates.
@@ -22,8 +23,8 @@ use tokio::time::sleep;
 use super::event_loop::Driver;
 use super::{DriverConfig, LocalEffects, Parent, Parents};
 
-/// Spawns a single-core worker in `tasks`. Each task sleeps for the number of seconds in its last
-/// argument.
+/// Spawns a single-core worker on `tasks`. For each task assigned to it, the worker sleeps for the
+/// number of seconds in the task's last argument.
 pub fn start(tasks: &mut Tasks, credentials: Credentials, parent: SocketAddr, store: StoreHandle) {
     let name = credentials.peer().name.clone();
     let config = WorkerConfig {
@@ -73,13 +74,13 @@ pub fn start(tasks: &mut Tasks, credentials: Credentials, parent: SocketAddr, st
 struct WaitingRunner {
     results: mpsc::Sender<RunnerEvent>,
     slot: Arc<Mutex<()>>,
-    /// Dropping its sender kills a run.
+    /// One sender per run. Dropping the sender kills the run.
     kills: BTreeMap<RunId, oneshot::Sender<()>>,
     runs: Tasks,
 }
 
 impl WaitingRunner {
-    fn start(&mut self, run: RunId, length: Span) {
+    fn start(&mut self, run: RunId, duration: Span) {
         let (kill, killed) = oneshot::channel();
         self.kills.retain(|_, sender| !sender.is_closed());
         self.kills.insert(run, kill);
@@ -87,10 +88,10 @@ impl WaitingRunner {
         self.runs.spawn("waiting run", async move {
             let wait = async {
                 let _slot = slot.lock().await;
-                sleep(Duration::from_micros(length.0)).await;
-                let mut ran = RunResult::without_run(String::new(), Ok(()));
-                (ran.measured.wall, ran.measured.ended_ms) = (length, wall_ms());
-                AttemptEnd::Ran(Arc::new(ran))
+                sleep(Duration::from_micros(duration.0)).await;
+                let mut result = RunResult::without_run(String::new(), Ok(()));
+                (result.measured.wall, result.measured.ended_ms) = (duration, wall_ms());
+                AttemptEnd::Ran(Arc::new(result))
             };
             let end = tokio::select! {
                 end = wait => end,
@@ -122,7 +123,7 @@ impl LocalEffects<RunnerCommand> for WaitingRunner {
                 let event = RunnerEvent::OutputRead(read, Err(OutputUnavailable::NoFile));
                 self.results.try_send(event).ok();
             }
-            // A queued run counts as started.
+            // A recall is ignored, because a queued run counts as already started.
             RunnerCommand::Recall(_) | RunnerCommand::Extend(..) | RunnerCommand::FreeSpace => {}
         }
     }

@@ -1,4 +1,5 @@
-//! Finds the real batch system's executables, skipping Muster's replacements.
+//! Finds the real batch system's executables. Muster can emulate Slurm commands such as `sbatch`
+//! through symbolic links to itself, so a plain `PATH` lookup might find Muster instead.
 
 use std::env;
 use std::ffi::OsString;
@@ -25,13 +26,13 @@ pub fn real_program(name: &str, search_path: Option<&str>) -> io::Result<PathBuf
         .map(OsString::from)
         .or_else(|| env::var_os("PATH"))
         .unwrap_or_default();
-    let own = env::current_exe()?;
+    let this_executable = env::current_exe()?;
     let is_real = |path: &PathBuf| {
         path.canonicalize()
-            .is_ok_and(|found| found != own && !found.ends_with("muster"))
+            .is_ok_and(|program| program != this_executable && !program.ends_with("muster"))
     };
-    let found = env::split_paths(&search_path)
+    let program = env::split_paths(&search_path)
         .map(|dir| dir.join(name))
         .find(is_real);
-    found.ok_or_else(|| Errno::NOENT.into())
+    program.ok_or_else(|| Errno::NOENT.into())
 }

@@ -8,28 +8,31 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 use super::{claim_name, first_number, variable};
 use crate::task_runner::Gpus;
 
-/// Returns the CPUs that belong to a worker with `cores` cores, and the location of its GPUs.
+/// Returns the CPUs that a worker with `cores` cores may pin tasks to, and the NUMA nodes of its
+/// GPUs.
 ///
-/// Several workers may share a host without CPU sets, so a worker claims its CPUs. Unless it pins
-/// all tasks, it gets CPUs only if it offers exactly the CPUs on which it may run.
+/// Several workers may share a host without cpusets, so each takes a host-wide lock on its CPUs.
+/// With `Pinning::OnRequest`, a worker gets CPUs only if `cores` equals the size of its affinity
+/// mask.
 pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
     let allowed = sched_getaffinity(None).unwrap_or_else(|_| CpuSet::new());
-    let numbers =
+    let allowed_cpus =
         Vec::from_iter((0..CpuSet::MAX_CPU as u32).filter(|cpu| allowed.is_set(*cpu as usize)));
     let claim = |cpu: &u32| claim_name(&format!("muster-cpu-{cpu}"));
-    // CPU sets of jobs do not overlap, so the first CPU identifies the set.
+    // Lock only the first CPU. It identifies the whole set, because the cpusets of different jobs
+    // do not overlap.
     let owns_all = || {
-        numbers.len() == cores as usize
-            && numbers
+        allowed_cpus.len() == cores as usize
+            && allowed_cpus
                 .first()
                 .is_some_and(|cpu| claim_name(&format!("muster-cpus-from-{cpu}")))
     };
     if pinning == Pinning::OnRequest && !owns_all() {
         return Topology::default();
     }
-    let mut cpus = Vec::from_iter(numbers.into_iter().map(locate));
-    let is_uniform = cpus.windows(2).all(|pair| pair[0].node == pair[1].node);
-    let gpu_nodes = if is_uniform {
+    let mut cpus = Vec::from_iter(allowed_cpus.into_iter().map(locate));
+    let is_single_node = cpus.windows(2).all(|pair| pair[0].node == pair[1].node);
+    let gpu_nodes = if is_single_node {
         Vec::new()
     } else {
         gpus.numa_nodes()

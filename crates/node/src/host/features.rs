@@ -1,23 +1,25 @@
-//! Detects this host's features: its CPU level and its C library.
+//! Detects this host's x86-64 level and glibc version, as features that tasks can require.
 
 use std::process::Command;
 
 use muster_proto::features::{LIBRARY, PROCESSOR};
 
-/// Returns the names of the features: one for each level and version that programs may have been built for.
+/// Returns a feature name for every x86-64 level and glibc version whose programs can run on this
+/// host.
 pub fn host_features() -> Vec<String> {
     let output = Command::new("getconf").arg("GNU_LIBC_VERSION").output();
     // If `getconf` is missing, assume that glibc is too.
-    let library = output.map_or_else(|_| String::new(), |output| lossy(&output.stdout));
+    let glibc_version = output.map_or_else(|_| String::new(), |output| lossy(&output.stdout));
     let levels = (1..=processor_level()).map(|level| format!("{PROCESSOR}{level}"));
-    levels.chain(library_versions(&library)).collect()
+    levels.chain(library_versions(&glibc_version)).collect()
 }
 
 fn lossy(text: &[u8]) -> String {
     String::from_utf8_lossy(text).into_owned()
 }
 
-/// Reads `glibc 2.36`. Programs that were built for an older version run with a newer one.
+/// Parses text such as `glibc 2.36`. Returns a feature for that version and each older one, because
+/// glibc is backward compatible.
 fn library_versions(text: &str) -> Vec<String> {
     let version = text.trim().strip_prefix("glibc 2.");
     let newest = version.and_then(|minor| minor.split('.').next()?.parse::<u32>().ok());
@@ -31,13 +33,13 @@ fn library_versions(text: &str) -> Vec<String> {
 #[cfg(target_arch = "x86_64")]
 fn processor_level() -> u32 {
     use std::arch::is_x86_feature_detected as has;
-    let second = has!("cmpxchg16b")
+    let has_v2 = has!("cmpxchg16b")
         && has!("popcnt")
         && has!("sse3")
         && has!("sse4.1")
         && has!("sse4.2")
         && has!("ssse3");
-    let third = has!("avx")
+    let has_v3 = has!("avx")
         && has!("avx2")
         && has!("bmi1")
         && has!("bmi2")
@@ -45,12 +47,12 @@ fn processor_level() -> u32 {
         && has!("fma")
         && has!("lzcnt")
         && has!("movbe");
-    let fourth = has!("avx512f")
+    let has_v4 = has!("avx512f")
         && has!("avx512bw")
         && has!("avx512cd")
         && has!("avx512dq")
         && has!("avx512vl");
-    let levels = [second, third, fourth];
+    let levels = [has_v2, has_v3, has_v4];
     1 + levels.iter().take_while(|has_level| **has_level).count() as u32
 }
 
@@ -59,7 +61,7 @@ fn processor_level() -> u32 {
     0
 }
 
-/// The minor version of the C library on the oldest systems in use, which date from 2014.
+/// The oldest glibc minor version still in use, on systems from 2014.
 const OLDEST_LIBRARY: u32 = 17;
 /// Caps the minor version, in case `getconf` reports nonsense.
 const NEWEST_LIBRARY: u32 = 99;

@@ -6,7 +6,7 @@ use std::process::Command;
 /// Returns the GPU feature names, for example `sm_80` and all earlier generations for NVIDIA's
 /// generation 8.0, or `gfx90a` for an AMD GPU.
 pub fn gpu_features() -> Vec<String> {
-    // A driver that does not answer must not keep the worker from starting.
+    // Run the query under `timeout`, so that a hung driver cannot keep the worker from starting.
     let mut query = Command::new("timeout");
     query.args([
         "10",
@@ -24,19 +24,19 @@ pub fn gpu_features() -> Vec<String> {
     features
 }
 
-/// Parses one compute capability per device, such as `8.6`. Programs run on their own and later
-/// generations, so the oldest device determines the features.
+/// Parses one compute capability per device, such as `8.6`. A program built for one generation also
+/// runs on later ones, so the oldest device determines the features.
 fn nvidia_generations(text: &str) -> Vec<String> {
     let generation = |line: &str| {
         let (major, minor) = line.trim().split_once('.')?;
         Some(10 * major.parse::<u32>().ok()? + minor.parse::<u32>().ok()?)
     };
-    let least = text.lines().filter_map(generation).min().unwrap_or(0);
-    let known = NVIDIA_GENERATIONS
+    let oldest = text.lines().filter_map(generation).min().unwrap_or(0);
+    let older = NVIDIA_GENERATIONS
         .into_iter()
-        .filter(|known| *known < least);
-    let all = known.chain((least > 0).then_some(least));
-    all.map(|generation| format!("sm_{generation}")).collect()
+        .filter(|older| *older < oldest);
+    let supported = older.chain((oldest > 0).then_some(oldest));
+    supported.map(|generation| format!("sm_{generation}")).collect()
 }
 
 /// Parses `gfx_target_version 90010`: the major version, two digits for the minor version, and two
@@ -51,7 +51,7 @@ fn amd_target(properties: &str) -> Option<String> {
 
 /// The directory in which AMD's driver describes both CPUs and GPUs.
 const KFD_NODES: &str = "/sys/class/kfd/kfd/topology/nodes";
-/// NVIDIA's generations that programs are built for.
+/// The NVIDIA compute capabilities that programs commonly target.
 const NVIDIA_GENERATIONS: [u32; 14] = [50, 52, 60, 61, 70, 72, 75, 80, 86, 87, 89, 90, 100, 120];
 
 #[cfg(test)]

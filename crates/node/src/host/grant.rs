@@ -1,6 +1,7 @@
 //! Asks the batch system for the cores, memory and GPUs that this process may use on its node.
 //!
-//! Workers of pools, of `--all-nodes` and of hand-written jobs all get their size here.
+//! Every worker in a batch job gets its size here, whether it was started by a pool, by
+//! `--all-nodes` or by a user's job script.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,11 +27,11 @@ pub struct Grant {
     has_bound_gpus: bool,
     /// The node's name, if the batch system may count GPUs without assigning devices.
     pub(crate) gpu_host: Option<String>,
-    /// The rest of a PBS job's wall time when the grant was read.
+    /// A PBS job's remaining wall time when the grant was read.
     pub time_left: Option<Span>,
 }
 
-/// The position of this process among the processes that share the job's part of a node.
+/// This process's rank among the job's processes on the same node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LocalRank {
     index: u32,
@@ -40,14 +41,14 @@ struct LocalRank {
 type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 impl Grant {
-    /// Returns the grant of a process that the user has started. The batch system is asked once.
+    /// Returns the grant for a process started by the user. The batch system is queried only once.
     pub fn current() -> &'static Grant {
         static GRANT: LazyLock<Grant> = LazyLock::new(|| Grant::read(&variable, None));
         &GRANT
     }
 
-    /// Returns the grant of a worker that Muster has started as the job's only worker on this node.
-    /// `requested` replaces the amounts that the batch system does not report.
+    /// Returns the grant for a worker that Muster started as the job's only worker on this node.
+    /// `requested` fills in any amounts that the batch system does not report.
     pub fn of_only_worker(requested: Resources) -> Grant {
         Grant::read(&variable, Some(requested))
     }
@@ -79,7 +80,8 @@ impl Grant {
         self.size.cores_milli / 1_000
     }
 
-    /// Returns the cores of this process, within its CPU affinity and cgroup.
+    /// Returns how many cores this process may use, taking its CPU affinity and cgroup into
+    /// account.
     pub fn usable_cores(&self) -> u32 {
         let allowed = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
         let granted = self.share_of(self.cores_on_node()).len().max(1) as u32;
@@ -88,12 +90,13 @@ impl Grant {
         } else if allowed < cpus::online_count() {
             granted.min(allowed.max(self.requested_cores))
         } else {
-            // A site may declare more cores than a node has.
+            // The process may use the whole node, so trust the grant: a site may declare more cores
+            // than a node has.
             granted
         }
     }
 
-    /// Returns the memory of this process, within its cgroup and resource limits.
+    /// Returns how much memory this process may use, within its cgroup and resource limits.
     pub fn usable_memory_bytes(&self) -> u64 {
         let processes = self.rank.map_or(1, |rank| u64::from(rank.count));
         match self.size.memory_bytes {
@@ -107,7 +110,7 @@ impl Grant {
         self.size.gpus
     }
 
-    /// Returns the positions of this process's GPUs among the `visible` GPUs.
+    /// Returns the indices of this process's GPUs among the `visible` GPUs.
     pub(crate) fn own_gpus(&self, visible: u32) -> std::ops::Range<u32> {
         if self.has_bound_gpus {
             0..visible
@@ -171,19 +174,20 @@ fn read_slurm(variable: Variables<'_>) -> Option<Grant> {
 
 fn read_grid_engine(variable: Variables<'_>) -> Option<Grant> {
     let slots = parse_count(&variable("JOB_ID").and(variable("NSLOTS"))?)?;
-    // `NSLOTS` counts the slots on all hosts. The file has lines of `HOST SLOTS QUEUE`.
-    let (hosts, own) = (
+    // `NSLOTS` counts the slots on all hosts, so read this host's share from the host file, whose
+    // lines are `HOST SLOTS QUEUE`.
+    let (hosts, this_host) = (
         read_named_file(variable, "PE_HOSTFILE"),
         variable("HOSTNAME").unwrap_or_default(),
     );
     let lines = hosts.lines().filter_map(|line| line.split_once(' '));
-    let lines = lines.filter(|(host, _)| host.split('.').next() == own.split('.').next());
-    let local = lines
+    let lines = lines.filter(|(host, _)| host.split('.').next() == this_host.split('.').next());
+    let local_slots = lines
         .filter_map(|(_, rest)| parse_count(rest))
         .reduce(u32::saturating_add);
     Some(Grant {
-        size: resources(slots.min(local.unwrap_or(slots)), None, None),
-        gpu_host: Some(own),
+        size: resources(slots.min(local_slots.unwrap_or(slots)), None, None),
+        gpu_host: Some(this_host),
         ..Grant::default()
     })
 }
@@ -192,7 +196,8 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
     let job = variable("PBS_JOBID")?;
     let number = |name| parse_count(&variable(name)?);
     let index = number("PBS_NODENUM").unwrap_or(0) as usize;
-    // Thousands of tasks that run Muster themselves must not each query the server.
+    // Skip the query inside a Muster task, so that thousands of tasks that run Muster themselves do
+    // not flood the PBS server.
     let is_task = requested.is_none() && variable("MUSTER_CORES").is_some();
     if !is_task && let Some(allocation) = query_pbs(variable, &job, index) {
         // The job script is task 1. `pbsdsh` starts further tasks, numbered in hexadecimal.
@@ -210,12 +215,12 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
     // Without the server, only a lower bound is known. `NCPUS` counts the threads of one rank, and
     // the node file has a line for each rank.
     let (hosts, mut seen) = (read_named_file(variable, "PBS_NODEFILE"), BTreeSet::new());
-    let own = hosts.lines().filter(|host| seen.insert(*host)).nth(index);
-    let ranks = hosts.lines().filter(|host| Some(*host) == own).count() as u32;
+    let this_host = hosts.lines().filter(|host| seen.insert(*host)).nth(index);
+    let ranks = hosts.lines().filter(|host| Some(*host) == this_host).count() as u32;
     let cores = number("NCPUS")
         .or_else(|| number("PBS_NUM_PPN"))
         .map_or(0, |threads| threads.max(ranks));
-    let host = own.map_or_else(crate::daemon::host_name, str::to_owned);
+    let host = this_host.map_or_else(crate::daemon::host_name, str::to_owned);
     Some(Grant {
         size: resources(
             cores.max(requested.unwrap_or_default().cores_milli / 1_000),
@@ -228,7 +233,8 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
 }
 
 fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<HostAllocation> {
-    // A process that `pbsdsh` has started has only the system's directories in `PATH`.
+    // Also search `PBS_O_PATH`, because a process started by `pbsdsh` has only system directories
+    // in `PATH`.
     let search_path =
         Vec::from_iter(["PATH", "PBS_O_PATH"].into_iter().filter_map(variable)).join(":");
     // Slurm and Grid Engine also install a `qstat`, so prefer the directory that has PBS's launcher.
@@ -256,7 +262,7 @@ fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<Ho
         return None;
     };
     if allocation.vnodes.is_empty() {
-        // Torque may list a range of cores as one chunk.
+        // Prefer `PBS_NUM_PPN`, because Torque may list a whole range of cores as one chunk.
         let per_node = variable("PBS_NUM_PPN").and_then(|cores| parse_count(&cores));
         allocation.size = per_node.map_or(allocation.size, |cores| resources(cores, None, None));
         return Some(allocation);
@@ -273,13 +279,13 @@ fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<Ho
 }
 
 fn read_htcondor(variable: Variables<'_>) -> Option<Grant> {
-    // The description of the job's slot has lines such as `Cpus = 4`.
+    // The machine ad describes the job's slot with lines such as `Cpus = 4`.
     let slot = read_named_file(variable, "_CONDOR_MACHINE_AD");
     let number = |name: &str| {
         let mut lines = slot.lines().filter_map(|line| line.split_once('='));
         parse_count(
             lines
-                .find(|(known, _)| known.trim().eq_ignore_ascii_case(name))?
+                .find(|(key, _)| key.trim().eq_ignore_ascii_case(name))?
                 .1
                 .trim(),
         )
@@ -310,7 +316,7 @@ fn read_named_file(variable: Variables<'_>, name: &str) -> String {
         .unwrap_or_default()
 }
 
-/// How long a busy PBS server may delay a worker's start with each query.
+/// Time limit for each PBS query, so that a busy server cannot delay a worker's start for long.
 const PBS_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
@@ -351,9 +357,9 @@ mod tests {
             ("NSLOTS=2", "", 0, 0),
         ] {
             fs::write(&file, contents).unwrap();
-            let found = grant(&variables.replace('@', file.path().to_str().unwrap()), None);
+            let actual = grant(&variables.replace('@', file.path().to_str().unwrap()), None);
             assert_eq!(
-                found.size,
+                actual.size,
                 resources(cores, Some(memory_mib), None),
                 "{variables}"
             );
@@ -373,11 +379,11 @@ mod tests {
     fn the_tasks_of_a_step_divide_their_node() {
         let step = "SLURM_CPUS_ON_NODE=2 SLURM_MEM_PER_NODE=600 SLURM_STEP_TASKS_PER_NODE=4(x2),2 SLURM_NODEID=2";
         let shares = [0, 1].map(|rank| {
-            let own = grant(&format!("{step} SLURM_LOCALID={rank}"), None);
+            let rank_grant = grant(&format!("{step} SLURM_LOCALID={rank}"), None);
             (
-                own.usable_cores(),
-                own.usable_memory_bytes() >> 20,
-                own.own_gpus(3),
+                rank_grant.usable_cores(),
+                rank_grant.usable_memory_bytes() >> 20,
+                rank_grant.own_gpus(3),
             )
         });
         assert_eq!(shares, [(1, 300, 0..2), (1, 300, 2..3)]);

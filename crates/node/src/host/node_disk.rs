@@ -22,14 +22,14 @@ pub fn job_scratch_dirs() -> Vec<PathBuf> {
     usable.into_iter().map(|(_, dir)| dir).collect()
 }
 
-/// Lists the directories for temporary files that a node may have.
+/// Lists the candidate temporary directories: the batch job's own, `TMPDIR`, `/tmp` and `/var/tmp`.
 pub fn temporary_dirs() -> Vec<PathBuf> {
-    let named = variable("TMPDIR")
+    let tmpdir = variable("TMPDIR")
         .map(PathBuf::from)
         .filter(|dir| dir.is_absolute());
     scratch_of(&variable)
         .into_iter()
-        .chain(named)
+        .chain(tmpdir)
         .chain(["/tmp", "/var/tmp"].map(PathBuf::from))
         .collect()
 }
@@ -42,10 +42,10 @@ fn examine(dir: &Path) -> Option<FileSystem> {
         .ok()?
         .f_flag
         .contains(StatVfsMountFlags::NOEXEC);
-    let has_room = measure_space(&dir).ok()?.free_bytes >= FREE_BYTES_MIN;
+    let has_space = measure_space(&dir).ok()?.free_bytes >= FREE_BYTES_MIN;
     FileSystem::of(&dir)
         .ok()
-        .filter(|file_system| file_system.kind != FileSystemKind::Memory && may_execute && has_room)
+        .filter(|file_system| file_system.kind != FileSystemKind::Memory && may_execute && has_space)
 }
 
 /// The minimum free space, which rules out the system partition of a diskless node, for example.

@@ -1,4 +1,5 @@
-//! Runs batch system commands, which may hang.
+//! Runs batch system commands such as `sbatch` with a cleaned environment, and with a timeout
+//! because they may hang.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -33,11 +34,11 @@ impl Ran {
         if self.code == Some(0) {
             return Ok(&self.stdout);
         }
-        let said = [self.stderr.trim(), self.stdout.trim()].join("\n");
-        match (said.trim(), self.code) {
+        let message = [self.stderr.trim(), self.stdout.trim()].join("\n");
+        match (message.trim(), self.code) {
             ("", Some(code)) => Err(format!("{} ended with exit code {code}", self.command)),
             ("", None) => Err(format!("{} was killed", self.command)),
-            (said, _) => Err(said.to_owned()),
+            (message, _) => Err(message.to_owned()),
         }
     }
 }
@@ -91,7 +92,8 @@ fn try_run(
             command.env_remove(name);
         }
     }
-    // An EC2 pool has its own credentials in `environment`.
+    // Apply `environment` after removing the inherited credentials, because an EC2 pool keeps its
+    // own credentials there.
     command.args(args).envs(environment);
     let names = std::env::vars_os()
         .map(|(name, _)| name)
@@ -99,7 +101,7 @@ fn try_run(
     for name in names.filter(|name| {
         FILTERS
             .iter()
-            .any(|start| name.as_encoded_bytes().starts_with(start.as_bytes()))
+            .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
     }) {
         command.env_remove(name);
     }
@@ -133,7 +135,8 @@ fn try_run(
 
 fn text_of(file: &mut File) -> io::Result<String> {
     if file.metadata()?.len() > OUTPUT_BYTES_MAX {
-        // A truncated listing would make the missing jobs look finished.
+        // Fail instead of truncating, because jobs missing from a truncated listing would look
+        // finished.
         return Err(io::Error::other(format!(
             "the command printed more than {} MiB",
             OUTPUT_BYTES_MAX >> 20
@@ -145,13 +148,13 @@ fn text_of(file: &mut File) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Prefixes of variables that change which jobs a command lists or cancels. The rclone variables
-/// are included because they may hold site credentials, which jobs must not inherit.
+/// Prefixes of variables to remove. The Slurm variables change which jobs a command lists or
+/// cancels. The rclone variables may hold site credentials, which jobs must not inherit.
 const FILTERS: [&str; 4] = ["RCLONE_", "SQUEUE_", "SCANCEL_", "SINFO_"];
-/// Variables that would make `sbatch` submit an array or block.
+/// Variables to remove because they would make `sbatch` submit an array or block.
 const ESCAPES: [&str; 2] = ["SBATCH_ARRAY_INX", "SBATCH_WAIT"];
-/// Generous, because the schedulers of large clusters can be slow.
+/// Time limit for one command. It is generous because large clusters' schedulers can be slow.
 const TIMEOUT: Duration = Duration::from_secs(45);
 const STEP: Duration = Duration::from_millis(20);
-/// Enough for 20 000 jobs at 6 kB each.
+/// Maximum size of a command's output, enough for 20,000 jobs at 6 kB each.
 const OUTPUT_BYTES_MAX: u64 = 128 << 20;

@@ -1,4 +1,4 @@
-//! The files of a pool.
+//! The on-disk layout of a pool, a set of batch jobs or SSH hosts that run workers.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -11,17 +11,18 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-/// The directory of a pool: its definition, which users change; its state, which its keeper changes; and its jobs.
+/// A pool's directory. It holds the definition, which users edit, the state, which the managing
+/// foreman updates, and a subdirectory for each job.
 #[derive(Clone, Debug)]
 pub struct PoolDir(PathBuf);
 
 impl PoolDir {
-    /// The directory of the pool with this name below `pools`.
+    /// Returns the directory for the pool `name` below `pools`.
     pub fn new(pools: &Path, name: &str) -> PoolDir {
         PoolDir(pools.join(name))
     }
 
-    /// The pools below a directory, in the order of their names.
+    /// Returns all pools below `pools`, sorted by name.
     pub fn all(pools: &Path) -> Vec<PoolDir> {
         let entries = fs::read_dir(pools).into_iter().flatten().flatten();
         let dirs = entries.map(|entry| PoolDir(entry.path()));
@@ -56,8 +57,8 @@ impl PoolDir {
 
     /// Writes the pool's definition.
     pub fn define(&self, definition: &Definition) -> Result<(), FileError> {
-        let made = create_private(&self.0);
-        made.map_err(|source| FileError::new(&self.0, source))?;
+        let result = create_private(&self.0);
+        result.map_err(|source| FileError::new(&self.0, source))?;
         write(&self.0.join(DEFINITION), definition)
     }
 
@@ -68,7 +69,7 @@ impl PoolDir {
 
     /// Records that the batch system would accept the pool's jobs.
     pub fn mark_tried(&self) {
-        // If the write fails, the trial submission is only repeated.
+        // Ignore errors, because the only consequence is another test submission.
         fs::write(self.0.join(TRIED), "").ok();
     }
 
@@ -82,7 +83,8 @@ impl PoolDir {
         }
     }
 
-    /// Writes the pool's state, and removes the files of jobs that are no longer tracked.
+    /// Writes the pool's state, and removes the files of all but the last `ENDED_MAX` finished
+    /// jobs.
     pub fn store(&self, definition: &Definition, pool: &Pool) -> Result<(), FileError> {
         write(&self.0.join(STATE), pool)?;
         let jobs = fs::read_dir(self.place(definition).join(JOBS))
@@ -97,9 +99,9 @@ impl PoolDir {
             }
         }
         ended.sort();
-        let more = ended.len().saturating_sub(ENDED_MAX);
-        for (_, path) in ended.drain(..more) {
-            // What cannot be removed now is removed later.
+        let excess = ended.len().saturating_sub(ENDED_MAX);
+        for (_, path) in ended.drain(..excess) {
+            // Ignore errors, because the next call tries again.
             fs::remove_dir_all(path).ok();
         }
         Ok(())
@@ -119,21 +121,21 @@ impl PoolDir {
             // Writing to a String cannot fail.
             let _written = writeln!(lines, "{line}");
         }
-        let logged = match fs::metadata(&path) {
+        let result = match fs::metadata(&path) {
             Ok(file) if file.len() > EVENTS_BYTES_MAX => fs::rename(&path, self.0.join(OLD_EVENTS)),
             Ok(_) | Err(_) => Ok(()),
         };
-        let logged = logged.and_then(|()| {
+        let result = result.and_then(|()| {
             let mut file = File::options().create(true).append(true).open(&path)?;
             file.write_all(lines.as_bytes())
         });
-        logged.map_err(|source| FileError::new(&path, source))
+        result.map_err(|source| FileError::new(&path, source))
     }
 
     /// Reads the event log.
     pub fn events(&self) -> String {
-        let part = |name: &str| fs::read_to_string(self.0.join(name)).unwrap_or_default();
-        part(OLD_EVENTS) + &part(EVENTS)
+        let read_log = |name: &str| fs::read_to_string(self.0.join(name)).unwrap_or_default();
+        read_log(OLD_EVENTS) + &read_log(EVENTS)
     }
 
     /// Returns the directory that holds the jobs' input and output files.
@@ -144,7 +146,7 @@ impl PoolDir {
         }
     }
 
-    /// The directory of a job's files.
+    /// Returns the directory for the job `name`.
     pub fn job(&self, definition: &Definition, name: &str) -> PathBuf {
         self.place(definition).join(JOBS).join(name)
     }
@@ -152,12 +154,12 @@ impl PoolDir {
     /// Removes the pool and its files.
     pub fn delete(&self, definition: &Definition) -> Result<(), FileError> {
         // Remove the definition first, because a directory without it is no longer a pool.
-        let removed = fs::remove_file(self.0.join(DEFINITION));
-        removed.map_err(|source| FileError::new(&self.0, source))?;
+        let result = fs::remove_file(self.0.join(DEFINITION));
+        result.map_err(|source| FileError::new(&self.0, source))?;
         self.discard(definition)
     }
 
-    /// Removes the files of a pool that is not defined.
+    /// Removes the remaining files of a pool that has no definition file.
     pub fn discard(&self, definition: &Definition) -> Result<(), FileError> {
         for path in [self.place(definition), self.0.clone()] {
             if path.exists() {
@@ -175,29 +177,30 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<T, FileError> {
 
 /// Writes a JSON file atomically, so that a crash leaves no partial file.
 fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), FileError> {
-    let draft = path.with_extension("new");
-    let written = serde_json::to_vec_pretty(value)
+    let temp_path = path.with_extension("new");
+    let result = serde_json::to_vec_pretty(value)
         .map_err(io::Error::from)
         .and_then(|text| {
-            let mut file = File::create(&draft)?;
+            let mut file = File::create(&temp_path)?;
             file.write_all(&text)?;
             file.sync_all()?;
-            fs::rename(&draft, path)
+            fs::rename(&temp_path, path)
         });
-    written.map_err(|source| FileError::new(path, source))
+    result.map_err(|source| FileError::new(path, source))
 }
 
 const DEFINITION: &str = "pool.json";
 const STATE: &str = "state.json";
-/// A line for each change of a job.
+/// The event log, with one line for each change in a job's state.
 const EVENTS: &str = "events.jsonl";
 const OLD_EVENTS: &str = "events.old.jsonl";
-/// Enough for a month of a pool whose 500 workers are replaced every four hours.
+/// Size at which the event log is rotated: about a month for 500 workers that are replaced every
+/// four hours.
 const EVENTS_BYTES_MAX: u64 = 64 << 20;
 const JOBS: &str = "jobs";
 const TRIED: &str = "tried";
 
-/// The directory of the pools that the foreman with this state directory keeps.
+/// Returns the directory that holds a foreman's pools.
 pub fn pools_of(state_dir: &Path) -> PathBuf {
     state_dir.join("pools")
 }

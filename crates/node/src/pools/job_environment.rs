@@ -1,6 +1,6 @@
 //! Passes the foreman's environment to jobs on batch systems that do not export it.
 //!
-//! The variables travel in a private file, because other users can read a job's attributes.
+//! The variables are passed in a private file, because other users can read a job's attributes.
 
 use std::collections::BTreeMap;
 use std::{env, fs};
@@ -14,9 +14,9 @@ use crate::host::is_in_batch_job;
 /// Returns a shell script that sets this process's variables and umask, if the pool's jobs need it.
 pub(super) fn export_script(definition: &Definition) -> Option<String> {
     let exported_by_user = definition.system.exported_names(definition)?;
-    let own = env::vars_os()
+    let inherited = env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let mut variables = BTreeMap::from_iter(own);
+    let mut variables = BTreeMap::from_iter(inherited);
     variables.extend(definition.environment.clone());
     if is_in_batch_job() {
         variables.retain(|name, _| !is_job_variable(name));
@@ -56,13 +56,15 @@ fn is_of_host(name: &str) -> bool {
     NAMES.split(' ').any(|known| name == known) || name.ends_with("_VISIBLE_DEVICES")
 }
 
-/// Returns whether the job's own value of a variable takes precedence, if the job has a value.
+/// Returns whether the batch system may set this variable, in which case the job's value takes
+/// precedence.
 fn may_be_set_by_job(name: &str) -> bool {
     const PREFIXES: &str = "PBS_ SGE_ CONDOR_ _CONDOR_ KRB5CCNAME X509_USER_PROXY";
     is_job_variable(name) || PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
 }
 
-/// Reads the umask in octal. The system call would briefly change it for all threads.
+/// Reads the umask, in octal, from `/proc`. The `umask` system call is avoided because it would
+/// briefly change the mask for all threads.
 fn read_umask() -> Option<String> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     status

@@ -1,4 +1,5 @@
-//! Reads the output of batch jobs, to show why they fail to start a worker.
+//! Reads the output of batch jobs to explain why they failed to start a worker, for example because
+//! of an error in the prolog, the user's setup script that runs before the worker.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -15,11 +16,11 @@ pub fn job_output(dir: &PoolDir, definition: &Definition, number: u64, job: &Job
     let Some(command) = definition.system.output(definition, &name, job) else {
         return local_output(dir, definition, number);
     };
-    let ran = run_command(&command, &definition.environment);
-    ran.result().map_or_else(|error| error, ToOwned::to_owned)
+    let command_result = run_command(&command, &definition.environment);
+    command_result.result().map_or_else(|error| error, ToOwned::to_owned)
 }
 
-/// Tells a pool of the prologs that have failed, and why jobs have ended without a worker.
+/// Records in `pool` which prologs failed, and why jobs ended before their worker connected.
 pub(super) fn explain_starts(
     dir: &PoolDir,
     definition: &Definition,
@@ -43,8 +44,8 @@ pub(super) fn explain_starts(
         let lacks_worker = |job: &Job| {
             job.has_connected && job.connected_workers() < definition.nodes.unwrap_or(1)
         };
-        let mut partial = pool.jobs.iter().filter(|(_, job)| lacks_worker(job));
-        let warning = partial.find_map(|(number, _)| {
+        let mut incomplete_jobs = pool.jobs.iter().filter(|(_, job)| lacks_worker(job));
+        let warning = incomplete_jobs.find_map(|(number, _)| {
             let output = local_output(dir, definition, *number);
             Some(format!(
                 "a node of job {number} has no worker: {}",
@@ -67,12 +68,12 @@ pub(super) fn explain_starts(
         };
         if let (JobChange::Ended { .. }, Some(job)) = (&event.change, ended.filter(has_failed)) {
             let output = job_output(dir, definition, event.job, job);
-            let last = output.lines().map(str::trim).rfind(|line| !line.is_empty());
-            let silent = "the job ended before its worker connected, and printed nothing";
-            let unreached = connect_error(&output);
-            let failure = (prolog_failure(&output).or(unreached.as_deref()))
-                .or(last)
-                .unwrap_or(silent);
+            let last_line = output.lines().map(str::trim).rfind(|line| !line.is_empty());
+            let no_output_message = "the job ended before its worker connected, and printed nothing";
+            let connect_failure = connect_error(&output);
+            let failure = (prolog_failure(&output).or(connect_failure.as_deref()))
+                .or(last_line)
+                .unwrap_or(no_output_message);
             pool.explain_failure(
                 event.job,
                 &String::from_iter(failure.chars().take(FAILURE_CHARS_MAX)),
@@ -94,8 +95,8 @@ pub(super) fn explain_starts(
     }
 }
 
-/// Returns why a worker does not reach its foreman, as its log says: each address with the step
-/// that fails.
+/// Extracts from a worker's log why it cannot reach its foreman. Returns `None` if there has been
+/// no error since it last connected.
 pub(super) fn connect_error(output: &str) -> Option<String> {
     let mut reasons: Vec<&str> = Vec::new();
     let mut is_silent = false;
@@ -123,7 +124,7 @@ pub(super) fn connect_error(output: &str) -> Option<String> {
     ))
 }
 
-/// Returns the end of the output in a job's directory; nothing before the job has started.
+/// Returns the tail of the output file in a job's directory, which is empty before the job starts.
 pub(super) fn local_output(dir: &PoolDir, definition: &Definition, number: u64) -> String {
     read_end(&output_path(dir, definition, number), 0).unwrap_or_default()
 }
@@ -137,11 +138,11 @@ pub(super) fn local_output_after(
     start: u64,
 ) -> String {
     let path = output_path(dir, definition, number);
-    let of_pbs = read_end(&path.with_file_name("pbs-output"), 0);
-    read_end(&path, start).unwrap_or_default() + &of_pbs.unwrap_or_default()
+    let pbs_output = read_end(&path.with_file_name("pbs-output"), 0);
+    read_end(&path, start).unwrap_or_default() + &pbs_output.unwrap_or_default()
 }
 
-/// Returns the size of the output in a job's directory.
+/// Returns the size of a job's output file.
 pub(super) fn output_bytes(dir: &PoolDir, definition: &Definition, number: u64) -> u64 {
     (output_path(dir, definition, number).metadata()).map_or(0, |metadata| metadata.len())
 }
@@ -153,7 +154,8 @@ fn output_path(dir: &PoolDir, definition: &Definition, number: u64) -> PathBuf {
 fn read_end(path: &Path, start: u64) -> io::Result<String> {
     let mut file = File::open(path)?;
     let size = file.metadata()?.len();
-    // A batch system that runs a job again may have emptied the file.
+    // Ignore `start` if the file has shrunk, because the batch system may truncate it when it
+    // reruns the job.
     let start = if start <= size { start } else { 0 };
     file.seek(SeekFrom::Start(
         size.saturating_sub(OUTPUT_BYTES_MAX).max(start),
@@ -165,5 +167,5 @@ fn read_end(path: &Path, start: u64) -> io::Result<String> {
 
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 const FAILURE_CHARS_MAX: usize = 300;
-/// The most connection errors shown, because a host may have many addresses.
+/// Maximum number of connection errors shown. There is one per address, and a host may have many.
 const REASONS_MAX: usize = 3;

@@ -1,8 +1,9 @@
 //! Environment variables that describe this process's batch job, and must not be passed to other
 //! jobs or nodes.
 //!
-//! `sbatch` passes its whole environment on. A job that inherits `SLURM_MEM_PER_CPU` or `TMPDIR`
-//! from the job of its foreman cannot start a step, or writes to a directory that its node lacks.
+//! This matters when the foreman itself runs in a batch job, because `sbatch` passes on its whole
+//! environment. A job that inherits `SLURM_MEM_PER_CPU` cannot start a step, and a job that
+//! inherits `TMPDIR` writes to a directory that its node lacks.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -12,38 +13,38 @@ use muster_pool::systems::CommandLine;
 
 use crate::host::is_in_batch_job;
 
-/// Returns whether a variable describes the current batch job or its node. Variables that configure
-/// the batch system's commands do not.
+/// Returns whether a variable describes the current batch job or its node, as opposed to
+/// configuring the batch system's commands.
 pub fn is_job_variable(name: &str) -> bool {
-    let begins_with = |prefixes: &str| prefixes.split(' ').any(|start| name.starts_with(start));
+    let begins_with = |prefixes: &str| prefixes.split(' ').any(|prefix| name.starts_with(prefix));
     let is_one_of = |names: &str| names.split(' ').any(|known| name == known);
     let is_setting =
         is_one_of(SETTINGS) || name.starts_with("LSB_DEFAULT") || name.ends_with("_SERVICE_PORT");
     (begins_with(JOB_PREFIXES) || is_one_of(JOB_NAMES)) && !is_setting
 }
 
-/// Removes the variables of this process's batch job from a pool's command.
+/// Removes the current batch job's variables from a pool command's environment.
 ///
-/// `stored` holds the variables that the pool has added. A script for this host keeps the job's
-/// variables, because its worker runs within the job.
+/// `pool_variables` holds the variables saved with the pool. A local `sh -s` script keeps the job's
+/// variables, because the worker that it starts runs inside the same job.
 pub(super) fn remove_job_variables(
     command: &mut Command,
     line: &CommandLine,
-    stored: &BTreeMap<String, String>,
+    pool_variables: &BTreeMap<String, String>,
 ) {
     if !is_in_batch_job() || line.words == ["sh", "-s"] {
         return;
     }
-    let own = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    for name in own.chain(stored.keys().cloned()) {
+    let inherited = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    for name in inherited.chain(pool_variables.keys().cloned()) {
         if is_job_variable(&name) {
             command.env_remove(name);
         }
     }
 }
 
-/// Prefixes of job variables. Each batch system release adds variables, so only the exceptions are
-/// listed by name.
+/// Prefixes of job variables. Prefixes are used because each batch system release adds variables;
+/// `SETTINGS` lists the exceptions.
 const JOB_PREFIXES: &str = "SLURM_ SLURMD_ SRUN_ PBS_O_ PBS_JOB PBS_NODE PBS_NUM_ PBS_ARRAY SGE_ \
     LSB_ PMI_ PMIX_ _CONDOR_JOB_ _CONDOR_ANCESTOR_ _CONDOR_CHIRP_ _CONDOR_Assigned";
 const JOB_NAMES: &str = "TMPDIR TMP TEMP HOSTNAME ENVIRONMENT BATCH_SYSTEM NCPUS OMP_NUM_THREADS \
@@ -51,7 +52,7 @@ const JOB_NAMES: &str = "TMPDIR TMP TEMP HOSTNAME ENVIRONMENT BATCH_SYSTEM NCPUS
     ZE_AFFINITY_MASK JOB_ID JOB_NAME JOB_SCRIPT NSLOTS NHOSTS NQUEUES PE PE_HOSTFILE QUEUE REQUEST \
     RESTARTED PBS_ENVIRONMENT PBS_QUEUE PBS_TASKNUM PBS_VNODENUM PBS_MOMPORT PBS_NP PBS_GPUFILE \
     PBS_WALLTIME _CONDOR_MACHINE_AD _CONDOR_SCRATCH_DIR _CONDOR_SLOT _CONDOR_WRAPPER_ERROR_FILE";
-/// Variables that a site or a user sets for all jobs.
+/// Variables that match `JOB_PREFIXES` but are site or user settings for all jobs.
 const SETTINGS: &str = "SLURM_CONF SLURM_CONF_SERVER SLURM_CLUSTERS SLURM_JWT SLURM_ACCOUNT \
     SLURM_PARTITION SLURM_QOS SLURM_MPI_TYPE SLURM_TIME_FORMAT SLURM_ROOT SLURM_HOME SGE_ROOT \
     SGE_CELL SGE_CLUSTER_NAME SGE_QMASTER_PORT SGE_EXECD_PORT SGE_ARCH SGE_CERTFILE SGE_KEYFILE";

@@ -11,10 +11,11 @@ use super::job_output::{
 };
 use super::{PoolDir, run_command};
 
-/// The state that a pool's keeper retains between job checks.
+/// Per-pool state that is kept between checks.
 #[derive(Debug, Default)]
 pub(super) struct JobWatch {
-    /// The size of each job's output when its worker connected. A requeued job appends to it.
+    /// The size of each job's output when its worker connected. Earlier output is ignored, because
+    /// a requeued job appends to the same file.
     connected_at: BTreeMap<u64, u64>,
     unconnected: BTreeMap<u64, Unconnected>,
 }
@@ -29,7 +30,7 @@ struct Unconnected {
 }
 
 impl JobWatch {
-    /// Updates the pool with diagnoses of its jobs. Starts commands for at most [`TURN_MS`].
+    /// Updates the pool with diagnoses of its jobs. Stops starting new commands after [`TURN_MS`].
     pub fn look(
         &mut self,
         dir: &PoolDir,
@@ -44,27 +45,27 @@ impl JobWatch {
             let bytes = output_bytes(dir, definition, event.job);
             self.connected_at.insert(event.job, bytes);
         }
-        let until = wall_ms() + TURN_MS;
-        self.explain_ends(dir, definition, pool, until);
-        self.diagnose_unconnected_jobs(dir, definition, pool, until);
+        let deadline = wall_ms() + TURN_MS;
+        self.explain_ends(dir, definition, pool, deadline);
+        self.diagnose_unconnected_jobs(dir, definition, pool, deadline);
         (self.connected_at).retain(|number, _| {
             pool.jobs.contains_key(number) || pool.ended.iter().any(|ended| ended.number == *number)
         });
     }
 
-    fn explain_ends(&self, dir: &PoolDir, definition: &Definition, pool: &mut Pool, until: WallMs) {
+    fn explain_ends(&self, dir: &PoolDir, definition: &Definition, pool: &mut Pool, deadline: WallMs) {
         let system = &definition.system;
         for question in pool.end_questions(wall_ms()) {
             let output = self.output_since_connected(dir, definition, question.number);
-            let accounted = || {
+            let query_accounting = || {
                 let command = system.accounting(definition, &question.job);
                 let command = command.filter(|_| question.has_stopped)?;
-                let ran = run_command(&command, &definition.environment);
-                system.accounted_end_cause(ran.result().ok()?)
+                let command_result = run_command(&command, &definition.environment);
+                system.accounted_end_cause(command_result.result().ok()?)
             };
-            let cause = BatchSystem::output_end_cause(&output).or_else(accounted);
+            let cause = BatchSystem::output_end_cause(&output).or_else(query_accounting);
             pool.answer_end(wall_ms(), definition, question.number, cause);
-            if wall_ms() >= until {
+            if wall_ms() >= deadline {
                 return;
             }
         }
@@ -75,33 +76,33 @@ impl JobWatch {
         dir: &PoolDir,
         definition: &Definition,
         pool: &mut Pool,
-        until: WallMs,
+        deadline: WallMs,
     ) {
-        let is_silent = |job: &Job| {
+        let is_unconnected = |job: &Job| {
             job.id.is_some()
                 && job.connected_ms.is_none()
                 && job.cancelled_ms.is_none()
                 && !job.has_connected
         };
-        (self.unconnected).retain(|number, _| pool.jobs.get(number).is_some_and(is_silent));
-        for (number, job) in pool.jobs.iter_mut().filter(|(_, job)| is_silent(job)) {
-            let (now, known) = (wall_ms(), self.unconnected.entry(*number).or_default());
+        (self.unconnected).retain(|number, _| pool.jobs.get(number).is_some_and(is_unconnected));
+        for (number, job) in pool.jobs.iter_mut().filter(|(_, job)| is_unconnected(job)) {
+            let (now, checks) = (wall_ms(), self.unconnected.entry(*number).or_default());
             let name = definition.job_name(*number);
             let is_remote = definition.system.output(definition, &name, job).is_some();
-            if now < known.next_check_ms || is_remote && (job.is_queued() || now >= until) {
+            if now < checks.next_check_ms || is_remote && (job.is_queued() || now >= deadline) {
                 continue;
             }
             // Skip the first remote check, because most workers connect before the second.
-            known.looks += u64::from(is_remote);
-            let output = match (is_remote, known.looks) {
+            checks.looks += u64::from(is_remote);
+            let output = match (is_remote, checks.looks) {
                 (true, 1) => String::new(),
                 (true, _) => job_output(dir, definition, *number, job),
                 (false, _) => local_output(dir, definition, *number),
             };
-            known.next_check_ms =
-                now + CHECK_INTERVAL_MS * known.looks.saturating_sub(4).clamp(1, 30);
+            checks.next_check_ms =
+                now + CHECK_INTERVAL_MS * checks.looks.saturating_sub(4).clamp(1, 30);
             if let Some(error) = connect_error(&output) {
-                let since = *known.failing_ms.get_or_insert(now);
+                let since = *checks.failing_ms.get_or_insert(now);
                 if since + PATIENCE_MS <= now {
                     job.connect_error = error;
                 }
@@ -120,9 +121,10 @@ impl JobWatch {
     }
 }
 
-/// The time after which a turn starts no more commands, so that jobs are still submitted.
+/// Time budget for one round of checks, so that diagnosis does not hold up job submission.
 const TURN_MS: u64 = 2_000;
-/// The interval between checks of a job. It grows if each check runs a command.
+/// Base interval between checks of a job. It grows for remote jobs, where each check runs a
+/// command.
 const CHECK_INTERVAL_MS: u64 = 3_000;
 /// How long a worker must fail to connect before the error is shown.
 const PATIENCE_MS: u64 = 5_000;

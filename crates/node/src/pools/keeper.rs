@@ -1,4 +1,8 @@
-//! The pool keeper, which manages the pools of a foreman or master.
+//! The pool keeper, which submits and cancels batch jobs so that workers match the waiting tasks.
+//!
+//! One thread polls the parent for tasks and workers, and each pool has a thread that runs its
+//! batch commands. The parent is a foreman in the same process, or a master if the keeper runs
+//! standalone as a factory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -26,7 +30,7 @@ use crate::catalog::addresses::{addresses_for_nodes, near_address};
 use crate::runtime::runtime;
 use crate::site_rules::RulesFile;
 
-/// The foreman or master for whose tasks workers are started.
+/// The foreman or master that the pools start workers for.
 #[derive(Clone, Debug)]
 pub struct PoolParent {
     /// The directory that contains one subdirectory per pool.
@@ -75,8 +79,8 @@ impl PoolParent {
 
 /// The connection from the pool keeper to its own foreman, or to the master of a factory.
 pub trait ParentLink {
-    /// Reports the pools, and requests the list of workers and enough waiting tasks for `room` more
-    /// workers. Connects first if needed.
+    /// Reports the pools to the parent. Requests its list of workers, and enough waiting tasks to
+    /// occupy `room` more workers. Connects first if needed.
     fn ask(
         &mut self,
         parent: &PoolParent,
@@ -84,7 +88,8 @@ pub trait ParentLink {
         pools: Pools,
     ) -> impl Future<Output = Result<SiteAnswer, CommandError>>;
 
-    /// Returns the pace of the pools, if the parent wakes them for new tasks so that they may poll seldom.
+    /// Returns a shared `Pace` if the parent signals new tasks, which lets idle pools poll less
+    /// often.
     fn pace(&self) -> Option<Arc<Pace>> {
         None
     }
@@ -92,8 +97,9 @@ pub trait ParentLink {
 
 type SharedSite = Arc<Mutex<SiteLoad>>;
 
-/// Manages all pools below a directory, including pools defined later, until `is_over`.
-pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl Fn() -> bool) {
+/// Manages all pools in `parent.pools`, including pools defined later, until `should_stop` returns
+/// `true`.
+pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, should_stop: impl Fn() -> bool) {
     let pace = link.pace().unwrap_or_default();
     let _lock = loop {
         // Retry, because `muster pool` briefly takes the lock to check for a running keeper.
@@ -102,7 +108,7 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
             Ok(Err(error)) => tracing::debug!(%error, "the pools are managed by another process"),
             Err(error) => tracing::warn!(%error, "pools are not kept"),
         }
-        if is_over() {
+        if should_stop() {
             return;
         }
         pace.pause();
@@ -113,8 +119,8 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
     let Ok(runtime) = runtime() else {
         return tracing::error!("pools start no workers: cannot create an async runtime");
     };
-    let mut failures = Failures::default();
-    while !is_over() {
+    let mut backoff = Failures::default();
+    while !should_stop() {
         let had_pools = !keepers.is_empty();
         keepers.retain(|_, keeper| !keeper.is_finished());
         for dir in PoolDir::all(&parent.pools) {
@@ -125,14 +131,15 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
                 keepers.insert(path, keeper);
             }
         }
-        // The parent also learns that the last pool is gone.
+        // Run one more round after the last pool is removed, so that the parent learns of the
+        // removal.
         if !keepers.is_empty() || had_pools {
             let rules = parent.pools.parent().map(RulesFile::read);
             if let Some(Ok(rules)) = rules {
                 lock(&site_state).jobs_max = rules.jobs;
             }
-            if failures.is_due() {
-                failures.note(runtime.block_on(update(parent, &site_state, &mut link)));
+            if backoff.is_due() {
+                backoff.note(runtime.block_on(update(parent, &site_state, &mut link)));
             }
         }
         if link.pace().is_some() && lock(&site_state).is_idle() {
@@ -144,15 +151,15 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
     }
 }
 
-/// Asks the foreman for its tasks and workers.
+/// Fetches the parent's waiting tasks and workers into `site_state`.
 async fn update(
     parent: &PoolParent,
     site_state: &SharedSite,
     link: &mut impl ParentLink,
 ) -> Result<(), CommandError> {
-    let room = lock(site_state).room(wall_ms());
+    let spare_capacity = lock(site_state).room(wall_ms());
     let pools = lock(site_state).summaries(wall_ms(), &parent.site);
-    let answer = link.ask(parent, room, pools).await?;
+    let answer = link.ask(parent, spare_capacity, pools).await?;
     lock(site_state).update(&parent.site, answer);
     Ok(())
 }
@@ -189,12 +196,12 @@ fn lock(site_state: &SharedSite) -> MutexGuard<'_, SiteLoad> {
     site_state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps one pool until it is removed.
+/// Manages one pool until it is removed.
 fn keep(parent: &PoolParent, dir: &PoolDir, site_state: &SharedSite) {
     let mut name = String::new();
     match try_keep(parent, dir, site_state, &mut name) {
         Ok(()) => {}
-        // `keep_pools` restarts the keeper in its next round.
+        // Just log the error, because `keep_pools` restarts this thread in its next round.
         Err(error) => {
             tracing::warn!(pool = %dir.path().display(), %error, "cannot manage the pool; trying again")
         }
@@ -226,12 +233,12 @@ fn try_keep(
         if !pool.is_like(&before) {
             dir.store(&definition, &pool)?;
         }
-        let is_over = match definition.desired {
+        let should_delete = match definition.desired {
             Desired::Running | Desired::Paused => false,
             Desired::Removed => pool.is_gone(),
             Desired::RemovedWithoutJobs => true,
         };
-        if is_over {
+        if should_delete {
             return dir.delete(&definition);
         }
         pace.pause();
@@ -239,12 +246,13 @@ fn try_keep(
     Ok(())
 }
 
-/// Cancels the jobs of a pool that is being removed, without a foreman. Returns when the batch system has none any more.
+/// Cancels the jobs of a pool that is being removed while no foreman runs. Returns once the batch
+/// system lists none of its jobs.
 pub fn finish_removal(parent: &PoolParent, dir: &PoolDir) -> Result<(), FileError> {
     try_keep(parent, dir, &SharedSite::default(), &mut String::new())
 }
 
-/// Runs the commands that a plan needs, and tells the pool their answers.
+/// Runs the submit, cancel and list commands in `plan`, and records their results in `pool`.
 fn carry_out(
     parent: &PoolParent,
     dir: &PoolDir,
@@ -256,17 +264,17 @@ fn carry_out(
         // Record the jobs before submitting them, so that a crash cannot orphan them.
         dir.store(definition, pool)?;
     }
-    // The jobs of one kind of tasks exclude the same hosts.
-    let mut known: Option<(BTreeSet<String>, Vec<String>)> = None;
+    // Cache the last node lookup, because jobs for the same kind of task exclude the same hosts.
+    let mut cached: Option<(BTreeSet<String>, Vec<String>)> = None;
     for number in &plan.submit {
-        let of_tasks = pool
+        let excluded_by_tasks = pool
             .jobs
             .get(number)
             .into_iter()
             .flat_map(|job| &job.excluded);
-        let names = BTreeSet::from_iter(of_tasks.chain(&pool.drained_hosts).cloned());
-        known.take_if(|(earlier, _)| *earlier != names);
-        let (_, nodes) = known.get_or_insert_with(|| {
+        let names = BTreeSet::from_iter(excluded_by_tasks.chain(&pool.drained_hosts).cloned());
+        cached.take_if(|(cached_names, _)| *cached_names != names);
+        let (_, nodes) = cached.get_or_insert_with(|| {
             let nodes = excluded_nodes(definition, &names);
             (names, nodes)
         });
@@ -279,13 +287,13 @@ fn carry_out(
         submit(&submitter, pool, *number);
         dir.store(definition, pool)?;
     }
-    for (numbers, at_once) in [(&plan.cancel, false), (&plan.kill, true)] {
-        let named = |number: &u64| Some((definition.job_name(*number), pool.jobs.get(number)?));
-        let jobs: Vec<(String, &Job)> = numbers.iter().filter_map(named).collect();
+    for (numbers, should_kill) in [(&plan.cancel, false), (&plan.kill, true)] {
+        let with_name = |number: &u64| Some((definition.job_name(*number), pool.jobs.get(number)?));
+        let jobs: Vec<(String, &Job)> = numbers.iter().filter_map(with_name).collect();
         if jobs.is_empty() {
             continue;
         }
-        for command in definition.system.cancel(definition, &jobs, at_once) {
+        for command in definition.system.cancel(definition, &jobs, should_kill) {
             let Ran { command, code, .. } = run_command(&command, &definition.environment);
             tracing::info!(pool = definition.name, command, code, "cancelled jobs");
         }
@@ -297,17 +305,17 @@ fn carry_out(
     Ok(())
 }
 
-/// Submits a job. The first job, and jobs with unusual requests, are preceded by a trial
-/// submission, so that a rejection is known at once.
+/// Submits a job. The first job, and jobs with non-default requests, get a dry run (trial) first,
+/// so that a rejection is noticed at once.
 fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
     let name = &submitter.definition.name;
     let Some(job) = pool.jobs.get(&number).cloned() else {
         return;
     };
-    let is_usual =
+    let is_default_request =
         job.request() == JobRequest::smallest(submitter.definition) && job.excluded.is_empty();
-    if !submitter.dir.is_tried() || submitter.definition.system.needs_trial(&job, is_usual) {
-        match trial(submitter, &job).map(|ran| ran.map(|ran| ran.result().map(drop))) {
+    if !submitter.dir.is_tried() || submitter.definition.system.needs_trial(&job, is_default_request) {
+        match trial(submitter, &job).map(|command_result| command_result.map(|command_result| command_result.result().map(drop))) {
             Ok(Some(Err(refusal))) => {
                 tracing::warn!(pool = name, %refusal, "the batch system refuses jobs");
                 return pool.refused(wall_ms(), submitter.definition, number, &refusal);
@@ -333,11 +341,11 @@ fn list(definition: &Definition, pool: &mut Pool) -> Result<JobListing, String> 
         cluster,
     } in system.list(definition, &pool.jobs, rustix::process::geteuid().as_raw())
     {
-        let ran = run_command(&line, &definition.environment);
-        pool.compare_nodes(definition, &ran.stdout);
-        let jobs = ran
+        let command_result = run_command(&line, &definition.environment);
+        pool.compare_nodes(definition, &command_result.stdout);
+        let jobs = command_result
             .result()
-            .and_then(|printed| system.listed(definition, &pool.jobs, printed));
+            .and_then(|stdout| system.listed(definition, &pool.jobs, stdout));
         match (jobs, host) {
             (Ok(jobs), _) => listing.jobs.extend(jobs.into_iter().map(|job| ListedJob {
                 cluster: cluster.clone(),
@@ -352,5 +360,6 @@ fn list(definition: &Definition, pool: &mut Pool) -> Result<JobListing, String> 
     Ok(listing)
 }
 
-/// Retries before the back-off begins, because a starting master may not be listening yet.
+/// Number of retries before the back-off begins, because a starting master may not be listening
+/// yet.
 const QUICK_TRIES: u32 = 5;

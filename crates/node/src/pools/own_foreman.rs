@@ -1,4 +1,5 @@
-//! Connects the pool keeper to the foreman in the same process, without a socket or a certificate.
+//! Connects the pool keeper, the thread that submits batch jobs for workers, to the foreman in the
+//! same process. It uses channels, so it needs no socket or certificate.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use super::pace::Pace;
 use super::{ParentLink, PoolParent, keep_pools};
 use crate::daemon::DaemonError;
 
-/// The foreman's end of the connection. The keeper ends with the foreman, and its jobs stay.
+/// The foreman's end of the connection. The keeper stops when the foreman does, but leaves its
+/// batch jobs running.
 #[derive(Debug)]
 pub(crate) struct OwnPools {
     pub answers: mpsc::Sender<SiteAnswer>,
@@ -28,18 +30,18 @@ pub(crate) struct OwnPools {
 impl OwnPools {
     /// Starts the keeper's thread, and wakes it whenever a pool's definition changes.
     pub fn start(parent: PoolParent, inputs: mpsc::Sender<ForemanInput>) -> OwnPools {
-        // The keeper asks one question at a time.
+        // A capacity of 1 is enough, because the keeper sends one request at a time.
         let ((sender, answers), pace) = (mpsc::channel(1), Arc::<Pace>::default());
-        let (dir, woken, mut known, mut tasks) = (
+        let (dir, poll_pace, mut last_mtimes, mut tasks) = (
             parent.pools.clone(),
             Arc::clone(&pace),
             Vec::new(),
             Tasks::new(),
         );
         let poll = move || {
-            let found = Vec::from_iter(PoolDir::all(&dir).iter().map(PoolDir::defined_at));
-            if std::mem::replace(&mut known, found) != known {
-                woken.wake();
+            let mtimes = Vec::from_iter(PoolDir::all(&dir).iter().map(PoolDir::defined_at));
+            if std::mem::replace(&mut last_mtimes, mtimes) != last_mtimes {
+                poll_pace.wake();
             }
             housekeeping::INTERVAL
         };
@@ -75,12 +77,12 @@ impl ParentLink for OwnForeman {
     async fn ask(
         &mut self,
         _: &PoolParent,
-        room: u32,
+        spare_capacity: u32,
         pools: Pools,
     ) -> Result<SiteAnswer, CommandError> {
         let stopped = || DaemonError::System(io::Error::other("the foreman has stopped"));
         self.inputs
-            .send(ForemanInput::OwnPools { pools, room })
+            .send(ForemanInput::OwnPools { pools, room: spare_capacity })
             .await
             .map_err(|_| stopped())?;
         Ok(self.answers.recv().await.ok_or_else(stopped)?)

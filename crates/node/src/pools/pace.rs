@@ -1,24 +1,25 @@
-//! Sets how often pools look at tasks and jobs: every second, or seldom while there are neither.
+//! Controls how often worker pools poll tasks and batch jobs: every second, or less often while
+//! there are none.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The pace that the threads of a site's pools share.
+/// The polling rate shared by all of a site's pool threads.
 #[derive(Debug, Default)]
 pub struct Pace {
-    /// The rounds in a row without a job or a waiting task.
+    /// Number of consecutive rounds with no jobs and no waiting tasks.
     idle_rounds: Mutex<u32>,
     woken: Condvar,
 }
 
 impl Pace {
-    /// Notes a round in which the pools had nothing to do.
+    /// Records a round in which the pools had nothing to do.
     pub(super) fn note_idle_round(&self) {
         let mut rounds = self.lock();
         *rounds = rounds.saturating_add(1);
     }
 
-    /// Returns to the full pace, for example because tasks are waiting or a pool was changed.
+    /// Resumes fast polling, for example because tasks are waiting or a pool was changed.
     pub(crate) fn wake(&self) {
         if std::mem::take(&mut *self.lock()) >= IDLE_ROUNDS_MIN {
             self.woken.notify_all();
@@ -46,5 +47,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 const IDLE_ROUNDS_MIN: u32 = 5;
 
-/// The longest delay if a parent does not announce new tasks, for example in release 0.5.
+/// Polling interval while idle. It bounds the delay when new tasks are not announced, as with a
+/// parent that runs release 0.5.
 const IDLE_INTERVAL: Duration = Duration::from_secs(9);

@@ -6,9 +6,10 @@ pub fn is_secret(name: &str, value: &str) -> bool {
     let is_secret_word = |word: &str| {
         let word = word.trim_end_matches(|letter: char| letter.is_ascii_digit());
         WORDS.split(' ').any(|known| word == known)
-            || ENDINGS.split(' ').any(|end| word.ends_with(end))
+            || ENDINGS.split(' ').any(|suffix| word.ends_with(suffix))
     };
-    // A daemon behind a proxy cannot start without the proxy's login.
+    // Let proxy variables through even if they contain a login, because a daemon behind a proxy
+    // cannot start without it.
     let is_harmless = HARMLESS.contains(&name) || upper.ends_with("_PROXY");
     !is_harmless
         && (upper.split('_').any(is_secret_word)
@@ -22,7 +23,7 @@ pub fn is_secret(name: &str, value: &str) -> bool {
 pub(super) fn is_storage_credential(name: &str, value: &str) -> bool {
     STORAGE_PREFIXES
         .split(' ')
-        .any(|start| name.starts_with(start))
+        .any(|prefix| name.starts_with(prefix))
         && is_secret(name, value)
 }
 
@@ -34,7 +35,7 @@ fn has_url_with_login(value: &str) -> bool {
     authorities.any(|authority| authority.contains('@'))
 }
 
-/// Parts of a name, between underscores, that mark a secret.
+/// Underscore-separated words that mark a variable name as secret.
 const WORDS: &str =
     "AUTH AUTHORIZATION COOKIE CONNECTION CREDS DSN JWT PAT PW PWD PASS SAS SSHPASS WEBHOOK";
 const ENDINGS: &str = "KEY TOKEN SECRET SECRETS PASSWORD PASSWD PASSPHRASE CREDENTIAL CREDENTIALS";
@@ -45,7 +46,7 @@ const HARMLESS: [&str; 5] = [
     "RCLONE_CONFIG",
     "GPG_KEY",
 ];
-/// The variables that rclone's `env_auth` reads begin with these.
+/// Prefixes of the credential variables that rclone's `env_auth` option reads.
 const STORAGE_PREFIXES: &str = "AWS_ AZURE_ GOOGLE_APPLICATION_ OS_ ST_ OCI_ B2_ QS_";
 
 #[cfg(test)]

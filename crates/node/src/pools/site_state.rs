@@ -1,5 +1,6 @@
-//! State shared by the keepers of a site's pools: the site's tasks and workers, and each pool's
-//! jobs.
+//! State shared by the threads that manage a site's worker pools: the site's waiting tasks and
+//! workers, and each pool's batch jobs. Sharing it keeps two pools from submitting jobs for the
+//! same tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,19 +18,19 @@ use muster_transport::clock::Clock;
 
 use crate::daemon::host_name;
 
-/// The tasks and workers of a site, and its pools.
 #[derive(Debug, Default)]
 pub struct SiteLoad {
-    /// The time since the foreman last answered. A step of the wall clock does not age the answer.
+    /// Measures the time since the foreman last answered. It is monotonic, so a wall clock jump
+    /// cannot make the answer look stale.
     since_answer: Option<Clock>,
     workers: BTreeMap<String, WorkerUse>,
     waiting: Vec<WaitingTasks>,
     drained: BTreeSet<String>,
     samples: Vec<(String, WorkerLimits)>,
     pools: BTreeMap<String, (Definition, Pool)>,
-    /// The most jobs that the site allows all pools together.
+    /// The site's limit on the total number of jobs across all pools.
     pub jobs_max: Option<u32>,
-    /// Whether the site's budget is spent.
+    /// Whether the site has used up its core-hour budget.
     is_spent: bool,
     pub(super) pace: Arc<super::pace::Pace>,
 }
@@ -37,13 +38,13 @@ pub struct SiteLoad {
 impl SiteLoad {
     /// Returns whether no pool has a job or a reason to submit one.
     pub fn is_idle(&self) -> bool {
-        let rests = |(definition, pool): &(Definition, Pool)| {
+        let is_pool_idle = |(definition, pool): &(Definition, Pool)| {
             pool.jobs.is_empty()
                 && !pool.hold.is_on(muster_transport::clock::wall_ms())
                 && definition.min_workers == 0
                 && matches!(definition.desired, Desired::Running | Desired::Paused)
         };
-        self.waiting.is_empty() && self.pools.values().all(rests)
+        self.waiting.is_empty() && self.pools.values().all(is_pool_idle)
     }
 
     /// Plans a pool's jobs for the tasks that no other pool covers. Without a recent answer from
@@ -73,41 +74,41 @@ impl SiteLoad {
         let others = self.pools.iter();
         let others = others.filter(|(name, _)| **name != definition.name);
         let jobs: usize = others.map(|(_, (_, other))| other.jobs.len()).sum();
-        let allowed = Definition {
+        let capped_definition = Definition {
             max_workers: self.jobs_max.map_or(definition.max_workers, |jobs_max| {
-                let left = jobs_max.saturating_sub(u32::try_from(jobs).unwrap_or(u32::MAX));
+                let jobs_left = jobs_max.saturating_sub(u32::try_from(jobs).unwrap_or(u32::MAX));
                 definition
                     .max_workers
-                    .min(left.saturating_mul(definition.workers_per_job()))
+                    .min(jobs_left.saturating_mul(definition.workers_per_job()))
             }),
 
             ..definition.clone()
         };
         pool.is_spent = self.is_spent;
-        let plan = pool.plan(now, &allowed, &waiting);
-        let known = (definition.clone(), pool.clone());
-        self.pools.insert(definition.name.clone(), known);
+        let plan = pool.plan(now, &capped_definition, &waiting);
+        let snapshot = (definition.clone(), pool.clone());
+        self.pools.insert(definition.name.clone(), snapshot);
         plan
     }
 
-    /// Forgets a pool.
     pub fn remove(&mut self, name: &str) {
         self.pools.remove(name);
     }
 
     /// Returns how many more workers all pools can provide, including pending workers.
     pub fn room(&self, now: WallMs) -> u32 {
-        let room = |(definition, pool): &(Definition, Pool)| {
+        let spare_capacity = |(definition, pool): &(Definition, Pool)| {
             if definition.desired == Desired::Running && !pool.hold.is_on(now) {
                 pool.room(now, definition)
             } else {
                 0
             }
         };
-        self.pools.values().map(room).fold(0, u32::saturating_add)
+        self.pools.values().map(spare_capacity).fold(0, u32::saturating_add)
     }
 
-    /// Returns the queued jobs and the time of each pool, and why pools start no workers.
+    /// Builds the pools' report for the foreman, including queued jobs, time usage, and the reasons
+    /// why any pool is not starting workers.
     pub fn summaries(&self, now: WallMs, site: &str) -> Pools {
         let pools = self.pools.iter().take(POOLS_MAX).map(|(name, (_, pool))| {
             let time = pool.time();
@@ -160,7 +161,7 @@ impl SiteLoad {
         }
     }
 
-    /// Returns the pools whose workers run in jobs that somebody pays for.
+    /// Returns the pools whose jobs are charged for, that is, all but local and SSH pools.
     fn batch_pools(&self) -> impl Iterator<Item = &(Definition, Pool)> {
         let pools = self.pools.values().take(POOLS_MAX);
         pools.filter(|(definition, _)| {
@@ -186,14 +187,14 @@ impl SiteLoad {
         limits.collect()
     }
 
-    /// Returns a note for each pool that starts no workers at all, and for each kind of waiting
-    /// tasks for which none starts any.
+    /// Returns a status note for each pool that cannot start any workers, and for each group of
+    /// waiting tasks that no pool can serve.
     fn notes(&self, now: WallMs, site: &str) -> Vec<PoolNote> {
         let idle = |name: &str, reason: String| IdlePool {
             name: name.to_owned(),
             reason: reason.trim().replace(char::is_control, " "),
         };
-        let note_of = |pools| NoteKind::PoolsIdle {
+        let make_note = |pools| NoteKind::PoolsIdle {
             site: site.to_owned(),
             pools,
         };
@@ -201,18 +202,18 @@ impl SiteLoad {
         for (name, (definition, pool)) in &self.pools {
             notes.extend(
                 pool.obstacle(now, definition)
-                    .map(|reason| PoolNote::new(None, note_of(vec![idle(name, reason)]))),
+                    .map(|reason| PoolNote::new(None, make_note(vec![idle(name, reason)]))),
             );
         }
         for tasks in &self.waiting {
-            let is_known = notes
+            let has_note = notes
                 .iter()
                 .any(|note| note.tasks.is_some() && note.concerns(tasks));
-            let is_open = |(definition, pool): &&(Definition, Pool)| {
+            let is_active = |(definition, pool): &&(Definition, Pool)| {
                 definition.desired == Desired::Running && !pool.hold.is_on(now)
             };
-            let open = self.pools.values().filter(is_open);
-            let reasons: Option<Vec<IdlePool>> = open
+            let active_pools = self.pools.values().filter(is_active);
+            let reasons: Option<Vec<IdlePool>> = active_pools
                 .map(|(definition, pool)| {
                     Some(idle(
                         &definition.name,
@@ -220,15 +221,15 @@ impl SiteLoad {
                     ))
                 })
                 .collect();
-            if let Some(reasons) = reasons.filter(|reasons| !is_known && !reasons.is_empty()) {
-                notes.push(PoolNote::new(Some(tasks), note_of(reasons)));
+            if let Some(reasons) = reasons.filter(|reasons| !has_note && !reasons.is_empty()) {
+                notes.push(PoolNote::new(Some(tasks), make_note(reasons)));
             }
         }
         notes.truncate(POOL_NOTES_MAX);
         notes
     }
 
-    /// Notes what the foreman has answered.
+    /// Stores the foreman's latest report of its workers and waiting tasks.
     pub fn update(&mut self, site: &str, answer: SiteAnswer) {
         self.since_answer = Some(Clock::start());
         let SiteAnswer {
@@ -254,7 +255,8 @@ impl SiteLoad {
     }
 }
 
-/// Describes a pool's pending jobs, once the oldest has waited longer than an idle cluster needs.
+/// Describes a pool's queued jobs, once the oldest has waited longer than it would on an idle
+/// cluster.
 fn pending_jobs(now: WallMs, definition: &Definition, pool: &Pool) -> Option<PendingJobs> {
     let jobs = pool
         .jobs

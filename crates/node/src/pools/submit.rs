@@ -1,4 +1,5 @@
-//! Writes the files of a job and submits it.
+//! Writes a batch job's script and worker credentials, and submits the job. Also runs trials: dry
+//! runs that check whether the batch system would accept a job.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,7 +27,7 @@ pub struct Submitter<'a> {
     pub parent: &'a PoolParent,
     pub dir: &'a PoolDir,
     pub definition: &'a Definition,
-    /// Hosts on which no worker is to start, as the batch system names them.
+    /// Hosts that the job must avoid, under the batch system's names for them.
     pub excluded: Vec<String>,
 }
 
@@ -40,34 +41,34 @@ struct Prepared {
 }
 
 impl Submitter<'_> {
-    /// Submits a job. Returns its number, or what went wrong.
+    /// Submits a job. Returns the batch system's job id, or an error message.
     pub fn submit(&self, number: u64, job: &Job) -> Result<JobId, String> {
         let prepared = self
             .prepare(number, job)
             .map_err(|error| error.to_string())?;
         let submission = self.submission(job, &prepared);
         let mut log = String::new();
-        let mut printed = String::new();
-        let mut failed = None;
+        let mut stdout = String::new();
+        let mut failure = None;
         let system = &self.definition.system;
         for command in system.submit(&submission, &prepared.version) {
-            let ran = run_command(&command, &self.definition.environment);
-            log += &describe(&ran);
-            match ran.result() {
-                Ok(text) => text.clone_into(&mut printed),
+            let command_result = run_command(&command, &self.definition.environment);
+            log += &describe(&command_result);
+            match command_result.result() {
+                Ok(text) => text.clone_into(&mut stdout),
                 Err(error) => {
-                    failed = Some(error);
+                    failure = Some(error);
                     break;
                 }
             }
         }
         // Only `muster pool log` needs this file, so errors are ignored.
         fs::write(self.place(&prepared.files.name).join(SUBMISSION), log).ok();
-        match failed {
+        match failure {
             Some(error) => Err(error),
             None => system
-                .job_id(&printed)
-                .ok_or_else(|| format!("the submit command printed no job ID: {printed}")),
+                .job_id(&stdout)
+                .ok_or_else(|| format!("the submit command printed no job ID: {stdout}")),
         }
     }
 
@@ -87,22 +88,23 @@ impl Submitter<'_> {
         }
     }
 
-    /// Writes the script and the identity of a job.
+    /// Writes a job's script and its workers' credentials.
     fn prepare(&self, number: u64, job: &Job) -> Result<Prepared, CommandError> {
         let definition = self.definition;
         let name = definition.job_name(number);
-        let place = self.place(&name);
+        let job_dir = self.place(&name);
         // Nodes may access `job_dir` as another user, so it cannot be private.
-        let made = match definition.job_dir {
-            Some(_) => fs::create_dir_all(&place),
-            None => create_private(&place),
+        let created = match definition.job_dir {
+            Some(_) => fs::create_dir_all(&job_dir),
+            None => create_private(&job_dir),
         };
-        made.map_err(|source| FileError::new(&place, source))?;
+        created.map_err(|source| FileError::new(&job_dir, source))?;
         let is_instance = matches!(definition.system, BatchSystem::Ec2(_));
         let program = if is_instance {
             PathBuf::new()
         } else if number == TRIAL_JOB && definition.system != BatchSystem::HtCondor {
-            // A trial runs nothing, and may come before the foreman has its scratch directory.
+            // Use a placeholder path: a trial runs nothing, and the foreman's scratch directory may
+            // not exist yet.
             self.dir.place(definition).join("muster-trial")
         } else {
             self.program()?
@@ -110,10 +112,10 @@ impl Submitter<'_> {
         let version = program.file_name().unwrap_or_default().to_string_lossy();
         let version = version.trim_start_matches("muster-").to_owned();
         let system = &definition.system;
-        let own = system.own_files(&version);
-        let (program, identity) = match own {
-            Some(own) => own,
-            None => (text_of(&program), text_of(&place.join(IDENTITY))),
+        let remote_paths = system.own_files(&version);
+        let (program, identity) = match remote_paths {
+            Some(remote_paths) => remote_paths,
+            None => (text_of(&program), text_of(&job_dir.join(IDENTITY))),
         };
         let files = JobFiles {
             installed_program: std::env::current_exe()
@@ -122,7 +124,7 @@ impl Submitter<'_> {
                 .map(|path| text_of(&path)),
             site: self.parent.site.clone(),
             parent: self.parent.parent_for(definition),
-            directory: text_of(&place),
+            directory: text_of(&job_dir),
             hidden: [&self.parent.keys, &self.dir.place(definition)]
                 .into_iter()
                 .filter_map(|path| Some(text_of(&std::path::absolute(path).ok()?)))
@@ -131,11 +133,11 @@ impl Submitter<'_> {
             identity,
             name,
         };
-        // A trial starts no worker.
+        // A trial starts no worker, so it needs no credentials.
         let identity = if number == TRIAL_JOB {
             String::new()
         } else {
-            self.issue_identities(&place, &files.name, job)?
+            self.issue_identities(&job_dir, &files.name, job)?
         };
         let script = job_script(definition, job, &files);
         let prepared = Prepared {
@@ -148,20 +150,20 @@ impl Submitter<'_> {
                 .to_string_lossy()
                 .into_owned(),
         };
-        self.write_files(&place, job, &prepared)
-            .map_err(|source| FileError::new(&place, source))?;
+        self.write_files(&job_dir, job, &prepared)
+            .map_err(|source| FileError::new(&job_dir, source))?;
         Ok(prepared)
     }
 
-    fn write_files(&self, place: &Path, job: &Job, prepared: &Prepared) -> io::Result<()> {
+    fn write_files(&self, job_dir: &Path, job: &Job, prepared: &Prepared) -> io::Result<()> {
         let write =
-            |name: &str, text: &str, mode: u32| write_private(&place.join(name), text, mode);
+            |name: &str, text: &str, mode: u32| write_private(&job_dir.join(name), text, mode);
         write(SCRIPT, &prepared.script, 0o700)?;
         if let Some(script) = super::job_environment::export_script(self.definition) {
             write(ENVIRONMENT_FILE, &script, 0o600)?;
         }
-        // SSH hosts and EC2 instances get the identity by other means, and multi-node jobs have one
-        // per node.
+        // Skip the identity file for SSH hosts and EC2 instances, which get their identity another
+        // way, and for multi-node jobs, which have one file per node.
         if !matches!(
             self.definition.system,
             BatchSystem::Ssh { .. } | BatchSystem::Ec2(_)
@@ -182,15 +184,15 @@ impl Submitter<'_> {
                 .dir
                 .place(self.definition)
                 .join(format!("muster-{}", prepared.version));
-            let link = place.join("muster");
+            let link = job_dir.join("muster");
             fs::remove_file(&link).ok();
             fs::hard_link(&program, &link).or_else(|_| fs::copy(&program, &link).map(drop))?;
             if rustix::process::geteuid().is_root() {
-                // Jobs submitted by root run as the user `nobody`.
-                for entry in fs::read_dir(place)? {
+                // HTCondor runs root's jobs as `nobody`, so give that user the files.
+                for entry in fs::read_dir(job_dir)? {
                     chown(entry?.path(), Some(NOBODY), None)?;
                 }
-                chown(place, Some(NOBODY), None)?;
+                chown(job_dir, Some(NOBODY), None)?;
             }
         }
         Ok(())
@@ -198,11 +200,11 @@ impl Submitter<'_> {
 
     /// Issues the identities of a job's workers.
     ///
-    /// For a multi-node job, the identities are written to `place`. For a single worker, returns
+    /// For a multi-node job, the identities are written to `job_dir`. For a single worker, returns
     /// its identity, or for a cloud instance the token with which it fetches the identity.
     fn issue_identities(
         &self,
-        place: &Path,
+        job_dir: &Path,
         name: &str,
         job: &Job,
     ) -> Result<String, CommandError> {
@@ -218,7 +220,7 @@ impl Submitter<'_> {
         for node in 0..nodes {
             let (identity, path) = (
                 self.identity(&keys, &format!("{name}.{node}"), job)?,
-                place.join(format!("{IDENTITY}.{node}")),
+                job_dir.join(format!("{IDENTITY}.{node}")),
             );
             write_private(&path, &identity.to_pem(), 0o600)
                 .map_err(|source| FileError::new(&path, source))?;
@@ -233,17 +235,18 @@ impl Submitter<'_> {
             site: self.parent.site.clone(),
             name: name.to_owned(),
         };
-        let runs = job
+        let run_time_ms = job
             .time_limit_ms
             .or(self.definition.time_limit_ms)
             .unwrap_or(UNLIMITED_MS);
-        let life = Duration::from_millis(self.definition.queue_time_ms + runs);
+        let lifetime = Duration::from_millis(self.definition.queue_time_ms + run_time_ms);
         let parent = [self.parent.near_address()];
-        Ok(keys.issue_for(&peer, life, &parent)?)
+        Ok(keys.issue_for(&peer, lifetime, &parent)?)
     }
 
-    /// Returns the scratch directory of the foreman's store, if the program's copy belongs there and
-    /// not into the home directory. HTCondor sends the copy itself, perhaps as another user.
+    /// Returns the foreman's scratch store if the executable should be copied there instead of to
+    /// the home directory. Never for HTCondor, which transfers the executable itself, possibly as
+    /// another user.
     fn program_dir(&self) -> Option<PathBuf> {
         let store =
             fs::read_link(self.parent.pools.with_file_name(crate::daemon::STORE_DIR)).ok()?;
@@ -253,14 +256,15 @@ impl Submitter<'_> {
             .then_some(store)
     }
 
-    /// Returns a copy of this program that jobs see, and that stays when the program is replaced.
+    /// Returns the path of a copy of this executable that jobs can access and that survives an
+    /// upgrade. Creates the copy if needed.
     fn program(&self) -> Result<PathBuf, CommandError> {
         static VERSION: OnceLock<String> = OnceLock::new();
-        let own = Path::new("/proc/self/exe");
+        let executable = Path::new("/proc/self/exe");
         if VERSION.get().is_none() {
-            let contents = fs::read(own).map_err(|source| FileError::new(own, source))?;
+            let contents = fs::read(executable).map_err(|source| FileError::new(executable, source))?;
             let version = blake3::hash(&contents).to_hex()[..12].to_owned();
-            // Another pool may have been faster.
+            // Ignore the error, which means that another pool's thread set the same value first.
             VERSION.set(version).ok();
         }
         let version = VERSION.get().map_or("", String::as_str);
@@ -272,7 +276,7 @@ impl Submitter<'_> {
             let copy = self
                 .program_dir()
                 .map_or_else(|| path.clone(), |dir| dir.join(format!("muster-{version}")));
-            copy_program(own, &copy).map_err(|source| FileError::new(&copy, source))?;
+            copy_program(executable, &copy).map_err(|source| FileError::new(&copy, source))?;
             if copy != path {
                 // Remove a dangling link to a purged copy.
                 fs::remove_file(&path).ok();
@@ -284,7 +288,7 @@ impl Submitter<'_> {
     }
 }
 
-/// Returns the names that the batch system has for drained hosts.
+/// Translates the names of drained hosts into the batch system's node names.
 pub fn excluded_nodes(definition: &Definition, drained: &BTreeSet<String>) -> Vec<String> {
     let is_plain = |name: &&String| {
         let mut letters = name.chars();
@@ -298,9 +302,9 @@ pub fn excluded_nodes(definition: &Definition, drained: &BTreeSet<String>) -> Ve
     let Some(command) = command else {
         return drained;
     };
-    let ran = run_command(&command, &definition.environment);
-    // Without an answer none is excluded: a job that excludes an unknown host would be refused.
-    let nodes = ran.result().unwrap_or_default().split_whitespace();
+    let command_result = run_command(&command, &definition.environment);
+    // If the query fails, exclude nothing, because a job that excludes an unknown host is refused.
+    let nodes = command_result.result().unwrap_or_default().split_whitespace();
     let short = |name: &str| name.split('.').next().map(str::to_lowercase);
     let is_drained = |node: &&str| drained.iter().any(|host| short(host) == short(node));
     let nodes: BTreeSet<&str> = nodes.filter(is_drained).collect();
@@ -313,26 +317,26 @@ pub fn trial(submitter: &Submitter<'_>, job: &Job) -> Result<Option<Ran>, Comman
     let prepared = submitter.prepare(TRIAL_JOB, job)?;
     let submission = submitter.submission(job, &prepared);
     let command = submitter.definition.system.trial(&submission);
-    let mut ran = command.map(|command| run_command(&command, &submitter.definition.environment));
-    if let Some(ran) = ran
+    let mut command_result = command.map(|command| run_command(&command, &submitter.definition.environment));
+    if let Some(command_result) = command_result
         .as_mut()
-        .filter(|ran| submitter.definition.system.is_trial_success(&ran.stderr))
+        .filter(|command_result| submitter.definition.system.is_trial_success(&command_result.stderr))
     {
-        ran.code = Some(0);
+        command_result.code = Some(0);
     }
-    if let Some(ran) = &ran
+    if let Some(command_result) = &command_result
         && submitter.definition.system.trial_leaves_job()
     {
-        cancel_trial(&submission, &ran.stdout);
+        cancel_trial(&submission, &command_result.stdout);
     }
     fs::remove_dir_all(&prepared.files.directory).ok();
-    Ok(ran)
+    Ok(command_result)
 }
 
-/// Cancels the held job of a trial, whose ID the submit command has `printed`.
-fn cancel_trial(submission: &JobSubmission<'_>, printed: &str) {
+/// Cancels the held job that a trial left in the queue. `stdout` is the submit command's output.
+fn cancel_trial(submission: &JobSubmission<'_>, stdout: &str) {
     let definition = submission.definition;
-    let Some(id) = definition.system.job_id(printed) else {
+    let Some(id) = definition.system.job_id(stdout) else {
         return;
     };
     let mut job = submission.job.clone();
@@ -348,16 +352,16 @@ fn cancel_trial(submission: &JobSubmission<'_>, printed: &str) {
     }
 }
 
-/// A command and its answer, as `muster pool log` shows them.
-pub fn describe(ran: &Ran) -> String {
-    let code = match ran.code {
+/// Formats a command and its output for `muster pool log`.
+pub fn describe(command_result: &Ran) -> String {
+    let code = match command_result.code {
         Some(code) => format!("exit code {code}"),
         None => "no exit code".to_owned(),
     };
-    let lines = format!("{}\n{}", ran.stdout.trim_end(), ran.stderr.trim_end());
+    let lines = format!("{}\n{}", command_result.stdout.trim_end(), command_result.stderr.trim_end());
     format!(
         "$ {}\n{}\n[{code}]\n",
-        ran.command,
+        command_result.command,
         lines.trim_matches('\n')
     )
 }
@@ -367,7 +371,7 @@ fn copy_program(program: &Path, copy: &Path) -> io::Result<()> {
         return Ok(());
     }
     if let Some(dir) = copy.parent() {
-        // A purge of the scratch disk may have removed it.
+        // Recreate the directory in case the scratch disk was purged.
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -379,7 +383,7 @@ fn copy_program(program: &Path, copy: &Path) -> io::Result<()> {
     })
 }
 
-/// Writes a file that others cannot read at any time.
+/// Writes a file, restricting its permissions before any content is written.
 fn write_private(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     fs::write(path, "")?;
     fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
@@ -392,12 +396,12 @@ fn text_of(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// The file with what the submitting commands have printed.
+/// Name of the file that holds the submit commands' output.
 pub const SUBMISSION: &str = "submission";
-/// The file with the script of a job.
+/// Name of a job's script file.
 pub const SCRIPT: &str = "script";
 const IDENTITY: &str = "identity";
-/// The user as whom HTCondor runs jobs of root.
+/// The user id under which HTCondor runs root's jobs.
 const NOBODY: u32 = 65_534;
 /// The run time assumed for an identity's validity if jobs have no time limit: 30 days.
 const UNLIMITED_MS: u64 = 30 * 86_400_000;

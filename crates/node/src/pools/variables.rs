@@ -1,4 +1,5 @@
-//! Selects the environment variables of a user's shell that are saved with a pool.
+//! Selects which of the user's environment variables are saved with a worker pool, for use by the
+//! pool's batch system commands.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -50,7 +51,7 @@ const JOB_PREFIXES: [&str; 9] = [
     "_CONDOR_SCRATCH_DIR",
 ];
 
-/// Returns the variables that the commands of a pool need. Keys of AWS are kept only for systems
+/// Returns the variables that a pool's commands need. AWS credentials are saved only for systems
 /// that use them, because jobs inherit the variables.
 pub fn pool_variables(system: &BatchSystem) -> BTreeMap<String, String> {
     let uses_aws = if let BatchSystem::Command { submit, .. } = system {

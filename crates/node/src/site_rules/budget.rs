@@ -1,4 +1,5 @@
-//! A `[[budget]]` table of a site's rules.
+//! Parses a `[[budget]]` table in a site's rules file. A budget limits the core-hours used since a
+//! given date, optionally for one project or person.
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -7,7 +8,7 @@ use muster_proto::peer::is_name;
 use muster_proto::usage::Budget;
 use serde::Deserialize;
 
-/// A checked budget.
+/// A validated budget.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(try_from = "BudgetTable")]
 pub(super) struct BudgetRule(pub Budget);

@@ -1,4 +1,5 @@
-//! Stores the drain orders of a site's operator in a file in the foreman's state directory.
+//! Stores drain orders in the foreman's state directory. A site's operator issues them to keep
+//! tasks off hosts during a time window, for example for maintenance.
 
 use std::fs;
 use std::io;
@@ -6,10 +7,10 @@ use std::path::Path;
 
 use muster_proto::wire::DrainWindow;
 
-/// Reads the drains of the foreman with this state directory.
+/// Reads the drain orders from `state_dir`.
 ///
 /// # Errors
-/// Fails if the file cannot be read or understood.
+/// Fails if the file cannot be read or parsed.
 pub fn read(state_dir: &Path) -> io::Result<Vec<DrainWindow>> {
     match fs::read(state_dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -20,21 +21,22 @@ pub fn read(state_dir: &Path) -> io::Result<Vec<DrainWindow>> {
 /// Updates the drain orders, and returns the full list. Concurrent updates are serialized.
 ///
 /// # Errors
-/// Fails if the file of drains cannot be locked, read or written.
+/// Fails if the lock file cannot be created, or the orders cannot be read or written.
 pub fn update(
     state_dir: &Path,
     change: impl FnOnce(&mut Vec<DrainWindow>),
 ) -> io::Result<Vec<DrainWindow>> {
     let path = state_dir.join(FILE);
     let lock = fs::File::create(path.with_extension("lock"))?;
-    // Some network file systems have no locks.
+    // Continue without the lock if it fails, because some network file systems do not support
+    // locking.
     lock.lock().ok();
     let mut windows = read(state_dir)?;
     change(&mut windows);
-    let draft = path.with_extension("new");
-    fs::write(&draft, serde_json::to_vec(&windows)?)?;
-    fs::File::open(&draft)?.sync_all()?;
-    fs::rename(draft, path)?;
+    let temp_path = path.with_extension("new");
+    fs::write(&temp_path, serde_json::to_vec(&windows)?)?;
+    fs::File::open(&temp_path)?.sync_all()?;
+    fs::rename(temp_path, path)?;
     Ok(windows)
 }
 

@@ -1,4 +1,4 @@
-//! Keeps a foreman informed of the rules of its site.
+//! Reloads a site's rules from the foreman's state directory while the foreman runs.
 
 use std::path::PathBuf;
 
@@ -11,13 +11,13 @@ use tokio::sync::watch;
 use super::{RulesFile, StopOrder, Weight, drains};
 use crate::daemon::ForemanRules;
 
-/// The last valid rules and drains in a foreman's state directory.
+/// Watches the rules file and the drain orders, and keeps their last valid contents.
 #[derive(Clone, Debug)]
 pub struct RulesWatch {
     state_dir: PathBuf,
     weights: Vec<(String, Weight)>,
     file: RulesFile,
-    /// Why the rules file cannot be used now.
+    /// The error from the last read of the rules file, if it failed.
     error: Option<String>,
     current: ForemanRules,
 }
@@ -67,20 +67,20 @@ impl RulesWatch {
         rules
     }
 
-    /// Works out the rules that apply at this time, and returns whether they have changed.
+    /// Recomputes the rules that apply now, and returns whether they have changed.
     fn update(&mut self) -> bool {
         self.file.weights.extend(self.weights.iter().cloned());
         let mut rules = self.file.now(StopOrder::read(&self.state_dir).as_ref());
         rules.site.drains =
             drains::read(&self.state_dir).unwrap_or_else(|_| self.current.site.drains.clone());
         rules.site.is_outdated = self.error.is_some();
-        let before = std::mem::replace(&mut self.current, rules);
-        before.site != self.current.site
-            || before.projects.for_tasks() != self.current.projects.for_tasks()
+        let previous = std::mem::replace(&mut self.current, rules);
+        previous.site != self.current.site
+            || previous.projects.for_tasks() != self.current.projects.for_tasks()
     }
 }
 
-/// The file with the rules of the site cannot be used.
+/// The site's rules file is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct BadRules(String);

@@ -10,7 +10,7 @@ use serde::Deserialize;
 #[serde(try_from = "f64")]
 pub struct Weight(pub u32);
 
-/// A text or number is not a weight.
+/// The input is not a number in the valid range.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} is not a valid weight: use a number from 0.001 to 1000000")]
 pub struct BadWeight(String);

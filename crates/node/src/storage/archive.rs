@@ -1,5 +1,5 @@
-//! Packs a directory of a site's storage as an input. The same files give the same archive at each
-//! site.
+//! Packs a directory in a site's storage into a tar archive, for use as a task input. The archive
+//! is reproducible: the same files give the same bytes at every site.
 
 use std::fs::{self, File};
 use std::io::{self, Seek as _};
@@ -13,7 +13,8 @@ use muster_store::ContentStore;
 
 use super::{Backend, check_abort, store_file};
 
-/// Puts an archive of the files below `dir` into the store, unless it differs from the `expected` one.
+/// Archives the files below `dir` into the content store. Fails if the archive does not match
+/// `expected`.
 pub(super) fn import(
     backend: &dyn Backend,
     dir: &Path,
@@ -42,13 +43,13 @@ pub(super) fn import(
     })
 }
 
-/// Removes the downloads of a foreman that was killed.
+/// Removes partial downloads left by a foreman that was killed.
 pub(super) fn remove_leftovers(store: &ContentStore) {
-    // The directory usually does not exist.
+    // Ignore errors, because the directory usually does not exist.
     fs::remove_dir_all(store.root().join(DOWNLOADS)).ok();
 }
 
-/// Returns a temporary file with the archive. Fails if a file's length is not the listed one.
+/// Writes the archive to a temporary file. Fails if a file's size differs from the listing.
 fn pack(
     backend: &dyn Backend,
     dir: &Path,
@@ -68,13 +69,13 @@ fn pack(
         return Err(io::ErrorKind::StorageFull.into());
     }
     fs::create_dir_all(store.root().join(DOWNLOADS))?;
-    let copies = tempfile::tempdir_in(store.root().join(DOWNLOADS))?;
-    backend.download(dir, copies.path(), abort)?;
+    let download_dir = tempfile::tempdir_in(store.root().join(DOWNLOADS))?;
+    backend.download(dir, download_dir.path(), abort)?;
     let file = tempfile::tempfile_in(store.root())?;
     let mut archive = tar::Builder::new(file);
     for (name, listed) in files {
         check_abort(abort)?;
-        let copy = copies.path().join(&name);
+        let copy = download_dir.path().join(&name);
         // rclone renames an object whose name has unusual characters. Its copy is then not found
         // here, and the object is downloaded separately.
         let has_copy = name
@@ -91,7 +92,8 @@ fn pack(
         header.set_mtime(MODIFIED_S);
         let mut entry = archive.append_writer(&mut header, &name)?;
         if has_copy {
-            // The object's mode may forbid reading.
+            // Make the copy readable, because it inherits the object's mode, which may forbid
+            // reading.
             fs::set_permissions(&copy, fs::Permissions::from_mode(0o600)).ok();
             io::copy(&mut File::open(&copy)?, &mut entry)?;
             fs::remove_file(copy)?;
@@ -110,7 +112,8 @@ fn pack(
     Ok(file)
 }
 
-/// The directory below a store in which downloaded files wait until they are packed.
+/// The store's subdirectory for downloaded files that are not packed yet.
 const DOWNLOADS: &str = "downloads";
-/// The time of all files: the year 2000. Zip refuses times before 1980.
+/// The fixed modification time of all entries, 2000-01-01. It is not 0 because zip rejects times
+/// before 1980.
 const MODIFIED_S: u64 = 946_684_800;

@@ -1,5 +1,8 @@
 //! Site storage backed by a directory. Reads follow symbolic links that stay inside the directory;
 //! writes follow no symbolic links.
+//!
+//! Each written file gets a mark, an extended attribute that records who wrote it. The mark
+//! includes a stamp, a fingerprint of the file's metadata, so that any later change invalidates it.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -69,12 +72,13 @@ impl Backend for Directory {
         if !missing.is_empty() {
             return Ok(None);
         }
-        let found = find_in(&dir, name_of(path)?)?;
-        if found.is_some() {
-            // A foreman may have ended between its rename and its sync.
+        let existing = find_in(&dir, name_of(path)?)?;
+        if existing.is_some() {
+            // Sync the directory, because a foreman may have crashed after renaming the file but
+            // before syncing.
             publish::sync(&dir)?;
         }
-        Ok(found)
+        Ok(existing)
     }
 
     fn read(&self, path: &Path, out: &mut dyn io::Write, _: &AtomicBool) -> io::Result<()> {
@@ -86,9 +90,9 @@ impl Backend for Directory {
     }
 
     fn list(&self, dir: &Path, _: &AtomicBool) -> io::Result<BTreeMap<PathBuf, ListedFile>> {
-        let top = self.resolve(dir).ok_or(io::ErrorKind::NotFound)?;
+        let base_dir = self.resolve(dir).ok_or(io::ErrorKind::NotFound)?;
         let mut files = BTreeMap::new();
-        for entry in walkdir::WalkDir::new(&top).min_depth(1).follow_links(true) {
+        for entry in walkdir::WalkDir::new(&base_dir).min_depth(1).follow_links(true) {
             let entry = entry.map_err(io::Error::other)?;
             if entry.path_is_symlink() && self.resolve(entry.path()).is_none() {
                 return Err(io::Error::other(format!(
@@ -99,13 +103,13 @@ impl Backend for Directory {
             let name = entry.file_name().as_encoded_bytes();
             let is_draft = name.starts_with(b".muster-") && name.ends_with(b".part");
             if entry.file_type().is_file() && !is_draft {
-                let path = entry.path().strip_prefix(&top).map_err(io::Error::other)?;
-                let found = entry.metadata()?;
+                let path = entry.path().strip_prefix(&base_dir).map_err(io::Error::other)?;
+                let metadata = entry.metadata()?;
                 files.insert(
                     path.to_owned(),
                     ListedFile {
-                        bytes: found.len(),
-                        is_executable: Some(found.mode() & 0o100 != 0),
+                        bytes: metadata.len(),
+                        is_executable: Some(metadata.mode() & 0o100 != 0),
                     },
                 );
             }
@@ -137,7 +141,8 @@ impl Backend for Directory {
         // writes.
         publish::flush(&draft.file, Durability::Unsynced)?;
         let mark = StampedMark::encode(&stamp_of(&draft.file.metadata()?), new.mark)?;
-        // If this fails, the ledger keeps the mark.
+        // Ignore errors: without extended attributes, the caller stores the mark in the foreman's
+        // ledger.
         rustix::fs::fsetxattr(&draft.file, MARK_ATTRIBUTE, &mark, XattrFlags::empty()).ok();
         publish::publish(&[draft], Durability::Synced)
             .into_iter()
@@ -154,7 +159,7 @@ impl Directory {
             .filter(|file| file.starts_with(&root))
     }
 
-    /// Opens the directory of a file, and creates it if it is missing. Returns the file's name too.
+    /// Opens the parent directory of `path`, creating it if needed. Also returns the file name.
     fn open_parent<'a>(&self, path: &'a Path) -> io::Result<(File, &'a OsStr)> {
         let (mut dir, missing) = self.open_ancestor(path)?;
         for part in missing {
@@ -183,7 +188,7 @@ impl Directory {
     }
 }
 
-/// An output under its temporary name, which is removed with this value.
+/// An output file under a temporary name, which is unlinked on drop.
 struct OutputDraft<'a> {
     file: File,
     directory: File,
@@ -207,11 +212,12 @@ impl Draft for OutputDraft<'_> {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         if self.replaces.is_none() {
-            // NFS lacks the flag, and some file systems lack hard links.
-            let named = rustix::fs::renameat_with(dir, from, dir, to, RenameFlags::NOREPLACE)
+            // Try to rename without overwriting. NFS lacks `NOREPLACE`, so fall back to a hard
+            // link, and then to a plain rename on file systems without hard links.
+            let result = rustix::fs::renameat_with(dir, from, dir, to, RenameFlags::NOREPLACE)
                 .or_else(|_| rustix::fs::linkat(dir, from, dir, to, AtFlags::empty()));
-            if matches!(named, Ok(()) | Err(Errno::EXIST)) {
-                return Ok(named?);
+            if matches!(result, Ok(()) | Err(Errno::EXIST)) {
+                return Ok(result?);
             }
         }
         Ok(rustix::fs::renameat(dir, from, dir, to)?)
@@ -229,11 +235,11 @@ fn name_of(path: &Path) -> io::Result<&OsStr> {
 }
 
 fn find_in(dir: &File, name: &OsStr) -> io::Result<Option<ExistingFile>> {
-    let found = match open_in(dir, name, OFlags::PATH) {
+    let metadata = match open_in(dir, name, OFlags::PATH) {
         Err(Errno::NOENT) => return Ok(None),
         opened => opened?.metadata()?,
     };
-    let readable = found
+    let readable = metadata
         .is_file()
         .then(|| open_in(dir, name, OFlags::NONBLOCK).ok());
     let Some(file) = readable.flatten() else {
@@ -245,13 +251,13 @@ fn find_in(dir: &File, name: &OsStr) -> io::Result<Option<ExistingFile>> {
             mark: None,
         }));
     };
-    // A file server's attributes are fresh after the file was opened.
-    let found = file.metadata()?;
-    let (stamp, mut bytes) = (stamp_of(&found), [0; MARK_BYTES_MAX]);
+    // Read the metadata again, because a network file system refreshes it when the file is opened.
+    let metadata = file.metadata()?;
+    let (stamp, mut bytes) = (stamp_of(&metadata), [0; MARK_BYTES_MAX]);
     let length = rustix::fs::fgetxattr(&file, MARK_ATTRIBUTE, &mut bytes[..]).unwrap_or(0);
     let mark = StampedMark::decode(&bytes[..length], &stamp);
     Ok(Some(ExistingFile {
-        bytes: found.len(),
+        bytes: metadata.len(),
         stamp,
         mark,
     }))
@@ -264,17 +270,17 @@ fn open_in(dir: &File, name: &OsStr, flags: OFlags) -> Result<File, Errno> {
 
 /// Returns a file's stamp. It includes the inode, because a copy can preserve attributes and
 /// modification time.
-fn stamp_of(found: &Metadata) -> String {
+fn stamp_of(metadata: &Metadata) -> String {
     format!(
         "{} {} {}.{}",
-        found.ino(),
-        found.len(),
-        found.mtime(),
-        found.mtime_nsec()
+        metadata.ino(),
+        metadata.len(),
+        metadata.mtime(),
+        metadata.mtime_nsec()
     )
 }
 
 const MARK_ATTRIBUTE: &str = "user.muster.written";
 const MARK_BYTES_MAX: usize = 1_024;
-/// Bytes copied between two checks of the abort flag.
+/// Number of bytes to copy between checks of the abort flag.
 const COPIED_BYTES: u64 = 64 << 20;

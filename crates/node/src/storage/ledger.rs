@@ -1,5 +1,6 @@
-//! Stores file marks for storage that cannot hold them. Each mark is a small file in the foreman's
-//! state directory.
+//! Fallback storage for marks, which record who wrote each file in a site's storage. It is used
+//! when the storage supports neither extended attributes nor object metadata. Each mark is a small
+//! file in the foreman's state directory.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -18,7 +19,8 @@ impl Ledger {
         Ledger(state_dir.join("written"))
     }
 
-    /// Returns the mark of a file, unless the file has changed.
+    /// Returns the mark for `path`, or `None` if there is none or the file's current `stamp` (its
+    /// metadata fingerprint) shows that it has changed.
     pub fn find(&self, path: &RelPath, stamp: &str) -> Option<Mark> {
         StampedMark::decode(&fs::read(self.entry_of(path)).ok()?, stamp)
     }

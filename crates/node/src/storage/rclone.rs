@@ -23,7 +23,7 @@ use serde::Deserialize;
 use super::rclone_command::{output_of, rclone, run};
 use super::{Backend, ExistingFile, ListedFile, Mark, NewFile};
 
-/// A remote of rclone's configuration, and a path there: `REMOTE:BUCKET/PATH`.
+/// A configured rclone remote and a path in it, written as `REMOTE:BUCKET/PATH`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remote {
     name: String,
@@ -60,20 +60,20 @@ impl fmt::Display for Remote {
     }
 }
 
-/// Returns the file of rclone's configuration.
+/// Checks that rclone knows all `remotes`, and returns the path of its configuration file.
 ///
 /// # Errors
 /// Fails if rclone cannot be run, or does not know one of the remotes.
 pub fn rclone_configuration<'a>(
     remotes: impl Iterator<Item = &'a Remote>,
 ) -> io::Result<Option<PathBuf>> {
-    let text = |words: &[&str]| {
-        let printed = output_of(rclone().args(words), &AtomicBool::new(false))?;
-        io::Result::Ok(String::from_utf8_lossy(&printed).into_owned())
+    let run_rclone = |args: &[&str]| {
+        let stdout = output_of(rclone().args(args), &AtomicBool::new(false))?;
+        io::Result::Ok(String::from_utf8_lossy(&stdout).into_owned())
     };
-    let known = text(&["listremotes"])?;
+    let configured = run_rclone(&["listremotes"])?;
     for Remote { name, .. } in remotes {
-        if !known
+        if !configured
             .lines()
             .any(|line| line.trim().trim_end_matches(':').eq_ignore_ascii_case(name))
         {
@@ -82,7 +82,7 @@ pub fn rclone_configuration<'a>(
             )));
         }
     }
-    Ok(text(&["config", "file"])?
+    Ok(run_rclone(&["config", "file"])?
         .lines()
         .last()
         .map(PathBuf::from)
@@ -112,7 +112,7 @@ impl Backend for Remote {
         expected: Option<FileRef>,
         abort: &AtomicBool,
     ) -> Result<FileRef, DataUnavailable> {
-        let failed = |error: io::Error| {
+        let to_unavailable = |error: io::Error| {
             tracing::warn!(?path, %error, "cannot read an object");
             if muster_store::is_full(&error) {
                 DataUnavailable::NoRoom
@@ -120,12 +120,13 @@ impl Backend for Remote {
                 DataUnavailable::Storage
             }
         };
-        // `rclone cat` succeeds for a missing object, and prints all objects below a directory.
+        // Get the size first to check the download, because `rclone cat` succeeds for a missing
+        // object and concatenates all objects below a directory.
         let bytes = match expected {
             Some(file) => file.bytes,
             None => {
                 self.find(path, abort)
-                    .map_err(failed)?
+                    .map_err(to_unavailable)?
                     .ok_or(DataUnavailable::NoFile)?
                     .bytes
             }
@@ -148,20 +149,20 @@ impl Backend for Remote {
             let (digest, bytes) = writer.finish(expected.map(|file| file.digest))?;
             Ok(FileRef { digest, bytes })
         };
-        copy().map_err(failed)
+        copy().map_err(to_unavailable)
     }
 
     fn find(&self, path: &Path, abort: &AtomicBool) -> io::Result<Option<ExistingFile>> {
-        Ok(self.stat(path, abort)?.map(|listed| {
-            let json = listed
+        Ok(self.stat(path, abort)?.map(|entry| {
+            let json = entry
                 .metadata
                 .get(MARK_KEY)
                 .and_then(|encoded| URL_SAFE_NO_PAD.decode(encoded).ok());
             let mark = json.and_then(|json| serde_json::from_slice::<Mark>(&json).ok());
             ExistingFile {
-                bytes: listed.size,
-                stamp: format!("{} {}", listed.size, listed.mod_time),
-                mark: mark.filter(|mark| mark.version.file.bytes == listed.size),
+                bytes: entry.size,
+                stamp: format!("{} {}", entry.size, entry.mod_time),
+                mark: mark.filter(|mark| mark.version.file.bytes == entry.size),
             }
         }))
     }
@@ -175,16 +176,16 @@ impl Backend for Remote {
     }
 
     fn list(&self, dir: &Path, abort: &AtomicBool) -> io::Result<BTreeMap<PathBuf, ListedFile>> {
-        // Times, types and modes would each cost one request for every object.
-        let words = [
+        // Leave out times, MIME types and modes, each of which would cost one request per object.
+        let args = [
             "lsjson",
             "--recursive",
             "--files-only",
             "--no-modtime",
             "--no-mimetype",
         ];
-        let printed = output_of(rclone().args(words).arg(self.object(dir)), abort)?;
-        let files = serde_json::from_slice::<Vec<Listed>>(&printed)?.into_iter();
+        let stdout = output_of(rclone().args(args).arg(self.object(dir)), abort)?;
+        let files = serde_json::from_slice::<Vec<Listed>>(&stdout)?.into_iter();
         Ok(files
             .map(|file| {
                 (
@@ -201,7 +202,7 @@ impl Backend for Remote {
     fn is_executable(&self, path: &Path, abort: &AtomicBool) -> io::Result<bool> {
         let mode = self
             .stat(path, abort)?
-            .and_then(|listed| u32::from_str_radix(listed.metadata.get("mode")?, 8).ok());
+            .and_then(|entry| u32::from_str_radix(entry.metadata.get("mode")?, 8).ok());
         Ok(mode.is_some_and(|mode| mode & 0o100 != 0))
     }
 
@@ -214,7 +215,8 @@ impl Backend for Remote {
                 "--use-server-modtime",
                 "--metadata",
             ])
-            // The copies get the modes of their objects. Only root could give them their owners too.
+            // `--metadata` preserves the objects' modes. Override the owner, which only root could
+            // preserve.
             .arg(format!(
                 "--metadata-set=uid={}",
                 rustix::process::geteuid().as_raw()
@@ -240,7 +242,8 @@ impl Backend for Remote {
                 "--metadata-set=mode={}",
                 if new.executable { "100755" } else { "100644" }
             ))
-            // By itself rclone skips an object of the same size and time.
+            // When replacing, force the upload, because rclone would skip an object with the same
+            // size and time. Otherwise never overwrite.
             .arg(
                 new.replaces
                     .map_or("--ignore-existing", |_| "--ignore-times"),
@@ -252,7 +255,8 @@ impl Backend for Remote {
 }
 
 impl Remote {
-    /// Tries the kind of request that tasks will cause, and waits a few seconds at most.
+    /// Checks within a few seconds that the remote answers the kind of request that tasks will
+    /// need.
     ///
     /// # Errors
     /// Fails if rclone is too old, or if the store refuses the credentials or cannot be reached.
@@ -272,12 +276,12 @@ impl Remote {
     }
 
     fn stat(&self, path: &Path, abort: &AtomicBool) -> io::Result<Option<Listed>> {
-        let words = ["lsjson", "--stat", "--files-only", "--metadata"];
-        let printed = match output_of(rclone().args(words).arg(self.object(path)), abort) {
+        let args = ["lsjson", "--stat", "--files-only", "--metadata"];
+        let stdout = match output_of(rclone().args(args).arg(self.object(path)), abort) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            printed => printed?,
+            stdout => stdout?,
         };
-        Ok(serde_json::from_slice(&printed)?)
+        Ok(serde_json::from_slice(&stdout)?)
     }
 
     fn object(&self, path: &Path) -> OsString {
@@ -287,12 +291,14 @@ impl Remote {
     }
 }
 
-/// Without these, rclone creates a bucket whose name is mistyped, and fails if the credentials may
-/// not create buckets. They are variables because an older rclone rejects unknown options.
+/// Settings that disable rclone's bucket check. Otherwise rclone creates a bucket whose name is
+/// mistyped, or fails if the credentials cannot create buckets. They are environment variables
+/// because an older rclone rejects unknown options.
 const NO_NEW_BUCKETS: [&str; 3] = [
     "RCLONE_S3_NO_CHECK_BUCKET",
     "RCLONE_GCS_NO_CHECK_BUCKET",
     "RCLONE_AZUREBLOB_NO_CHECK_CONTAINER",
 ];
-/// The metadata key that holds the mark. Azure allows no hyphens in keys.
+/// The metadata key for the mark, which records who wrote the object. Azure allows no hyphens in
+/// keys.
 const MARK_KEY: &str = "muster";

@@ -15,8 +15,8 @@ use crate::pools::is_secret;
 
 pub(super) fn rclone() -> Command {
     let mut command = Command::new("rclone");
-    // The master retries failed writes itself. Progress output would be mixed into the file
-    // contents.
+    // Retry little, because the master retries failed writes itself. Disable progress output, which
+    // would be mixed into the file contents.
     command.args([
         "--ask-password=false",
         "--retries=1",
@@ -27,20 +27,21 @@ pub(super) fn rclone() -> Command {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
-    // SAFETY: the closure makes one system call. An upload must not outlive its foreman.
+    // SAFETY: the closure only makes one system call. It ensures that an upload does not outlive
+    // the foreman.
     unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?)) };
     command
 }
 
 pub(super) fn output_of(command: &mut Command, abort: &AtomicBool) -> io::Result<Vec<u8>> {
-    let mut printed = Vec::new();
+    let mut stdout = Vec::new();
     run(command, abort, &mut |chunk| {
-        io::Write::write_all(&mut printed, chunk)
+        io::Write::write_all(&mut stdout, chunk)
     })?;
-    Ok(printed)
+    Ok(stdout)
 }
 
-/// Takes a chunk of what rclone prints.
+/// A callback that receives chunks of rclone's standard output.
 type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
 /// Runs rclone until it exits or the request is aborted.
@@ -53,22 +54,22 @@ pub(super) fn run(command: &mut Command, abort: &AtomicBool, sink: Sink<'_>) -> 
         .stderr(messages.try_clone()?)
         .spawn()
         .map_err(|error| io::Error::other(format!("cannot run rclone: {error}")))?;
-    let read = read_all(&mut child, abort, sink);
-    if read.is_err() {
-        // After SIGTERM rclone removes its partial upload.
+    let read_result = read_all(&mut child, abort, sink);
+    if read_result.is_err() {
+        // Use SIGTERM, which lets rclone remove its partial upload.
         rustix::process::kill_process(rustix::process::Pid::from_child(&child), Signal::TERM).ok();
     }
     let status = child.wait()?;
-    read?;
+    read_result?;
     match status.code() {
         Some(0) => Ok(()),
         Some(DIRECTORY_NOT_FOUND | FILE_NOT_FOUND) => Err(io::ErrorKind::NotFound.into()),
         Some(NOTHING_TRANSFERRED) => Err(io::ErrorKind::AlreadyExists.into()),
         Some(_) | None => {
-            let words = command
+            let args = command
                 .get_args()
                 .filter(|argument| !argument.as_encoded_bytes().starts_with(b"--"));
-            let line = Vec::from_iter(words.map(|argument| format!("{argument:?}"))).join(" ");
+            let line = Vec::from_iter(args.map(|argument| format!("{argument:?}"))).join(" ");
             Err(io::Error::other(format!(
                 "`rclone {line}` has failed ({status}): {}",
                 cause_in(messages)?
@@ -77,14 +78,15 @@ pub(super) fn run(command: &mut Command, abort: &AtomicBool, sink: Sink<'_>) -> 
     }
 }
 
-/// Returns the last line of rclone's messages, without secrets.
+/// Returns the last line of rclone's standard error, with secrets redacted.
 fn cause_in(mut messages: File) -> io::Result<String> {
     let start = messages.metadata()?.len().saturating_sub(MESSAGE_BYTES_MAX);
     let mut tail = Vec::new();
     messages.seek(SeekFrom::Start(start))?;
     messages.read_to_end(&mut tail)?;
     let tail = String::from_utf8_lossy(&tail);
-    // The first line may begin in the middle of a secret.
+    // Skip a truncated first line, which may start in the middle of a secret that would then not be
+    // redacted.
     let last = tail.trim_end().lines().skip(usize::from(start > 0)).last();
     Ok(redact(last.unwrap_or("no message"), &known_secrets()?))
 }
@@ -97,14 +99,14 @@ fn known_secrets() -> io::Result<Vec<String>> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
     let settings = remotes.into_values().flatten().chain(variables);
-    // A shorter value, such as "true", would also hide ordinary words.
+    // Skip short values such as "true", because redacting them would hide ordinary words.
     Ok(settings
         .filter(|(name, value)| value.len() > 4 && is_secret(name, value))
         .map(|(_, value)| value)
         .collect())
 }
 
-/// Replaces the `secrets`, and all URLs because they may be signed.
+/// Redacts `secrets` from `line`. Also redacts all URLs, because they may be signed.
 fn redact(line: &str, secrets: &[String]) -> String {
     let words = line
         .split(' ')
@@ -113,7 +115,7 @@ fn redact(line: &str, secrets: &[String]) -> String {
         .join(" ")
         .replace(char::is_control, "?");
     let mut secrets = Vec::from_iter(secrets);
-    // One secret may contain another.
+    // Replace the longest secrets first, because one secret may contain another.
     secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     secrets
         .into_iter()
@@ -147,7 +149,7 @@ const ABORT_INTERVAL: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 100_000_000,
 };
-/// The end of rclone's standard error that is searched for the cause of a failure.
+/// How much of the end of rclone's standard error is searched for the cause of a failure.
 const MESSAGE_BYTES_MAX: u64 = 16 << 10;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Tests of a directory as a site's storage.
+//! Tests for site storage that is backed by a directory.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -35,13 +35,13 @@ fn only_files_of_an_offered_directory_are_found() {
 #[test]
 fn a_directory_is_refused_if_a_file_does_not_have_its_listed_length() {
     let site = Site::new();
-    // The kernel lists these files with a length of 0.
+    // These files report a size of 0 but are not empty.
     let backend = Directory {
         root: "/proc/sys/kernel".into(),
         writer: String::new(),
     };
 
-    let packed = archive::import(
+    let result = archive::import(
         &backend,
         Path::new("random"),
         &site.storage.store,
@@ -49,7 +49,7 @@ fn a_directory_is_refused_if_a_file_does_not_have_its_listed_length() {
         &AtomicBool::new(false),
     );
 
-    assert_eq!(packed, Err(DataUnavailable::NoFile));
+    assert_eq!(result, Err(DataUnavailable::NoFile));
 }
 
 #[test]
@@ -70,35 +70,36 @@ fn nothing_is_written_through_a_link() {
     assert_eq!(fs::read_dir(site.path("../outside")).unwrap().count(), 0);
 }
 
-/// The model knows who has written each file last. Tasks are submitted ten at a time.
+/// Applies random writes, edits and deletions, and compares the result with a model of each file's
+/// last writer, task and contents. Each group of ten tasks counts as one submission.
 #[test]
 fn a_file_is_replaced_only_by_a_later_submit_of_its_writer() {
     let (site, mut rng) = (Site::new(), Rng::new(1));
     let mut model: BTreeMap<&str, (&str, u64, String)> = BTreeMap::new();
     for task in 1..300 {
         let name = *rng.pick(&["x", "y", "z"]);
-        let (who, text) = (
+        let (actor, text) = (
             *rng.pick(&["a", "a", "a", "b", "editor", "rm"]),
             rng.below(4).to_string(),
         );
         let is_replaced = model
             .get(name)
-            .is_none_or(|last_write| last_write.0 == who && last_write.1 / 10 < task / 10);
-        if who == "rm" {
+            .is_none_or(|last_write| last_write.0 == actor && last_write.1 / 10 < task / 10);
+        if actor == "rm" {
             fs::remove_file(site.path(name)).ok();
             model.remove(name);
-        } else if who == "editor" {
+        } else if actor == "editor" {
             fs::write(site.path(name), "edited").unwrap();
-            model.insert(name, (who, task, "edited".to_owned()));
+            model.insert(name, (actor, task, "edited".to_owned()));
         } else {
-            let written = site.write(name, who, task, &text);
+            let result = site.write(name, actor, task, &text);
             if is_replaced {
-                model.insert(name, (who, task, text.clone()));
+                model.insert(name, (actor, task, text.clone()));
             }
             assert_eq!(
-                written.is_ok(),
+                result.is_ok(),
                 model[name].2 == text,
-                "{task}: {written:?}"
+                "{task}: {result:?}"
             );
         }
         assert_eq!(

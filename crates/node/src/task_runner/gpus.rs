@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use crate::host::{Grant, claim_name, is_batch_job, read_output, variable};
 
-/// The variable that names a group of workers that share a host's GPUs without a batch system.
+/// Workers with the same value of this variable divide the host's GPUs among themselves, without a
+/// batch system.
 const GROUP: &str = "MUSTER_GPU_GROUP";
 const CUDA: &str = "CUDA_VISIBLE_DEVICES";
 const ROCR: &str = "ROCR_VISIBLE_DEVICES";
@@ -21,7 +22,7 @@ const NO_DEVICE: [&str; 4] = ["", "-1", "NoDevFiles", "10000"];
 pub struct Gpus {
     /// The environment variables that select GPUs, each with its names for the devices.
     variables: Vec<(&'static str, Vec<String>)>,
-    /// The variables that number the devices of a run from 0.
+    /// Variables that index into a task's already selected devices, and so count from 0.
     relative: Vec<&'static str>,
 }
 
@@ -29,39 +30,39 @@ impl Gpus {
     /// Finds the GPUs that this process may use: its batch job's GPUs, or else all GPUs of the
     /// host.
     ///
-    /// `wanted` is the number that the user requested, if any. It cannot exceed the job's
+    /// `requested` is the number that the user asked for, if any. It cannot exceed the job's
     /// allocation.
-    pub fn detect(grant: &Grant, wanted: Option<u32>) -> Gpus {
+    pub fn detect(grant: &Grant, requested: Option<u32>) -> Gpus {
         let devices = Path::new("/dev");
         let all = Gpus::of(&variable, devices, None);
         if let Some(group) = variable(GROUP)
             && all.count() > 0
         {
-            return all.claim(&group, wanted.unwrap_or(u32::MAX));
+            return all.claim(&group, requested.unwrap_or(u32::MAX));
         }
-        let is_named = !Gpus::given(&variable, false).variables.is_empty();
+        let has_assigned_devices = !Gpus::given(&variable, false).variables.is_empty();
         if let Some(host) = &grant.gpu_host
-            && !is_named
+            && !has_assigned_devices
         {
-            // The batch system only counts GPUs, so each worker claims devices that no other
-            // worker on the node has.
-            let wanted = wanted.unwrap_or_else(|| Gpus::count_usable(grant));
-            let present = Gpus::of(&|_| None, devices, None).count();
+            // The batch system grants a number of GPUs without naming them, so lock devices that no
+            // other worker on the node has taken.
+            let requested = requested.unwrap_or_else(|| Gpus::count_usable(grant));
+            let device_count = Gpus::of(&|_| None, devices, None).count();
             return all
-                .with_count(if present == 0 {
+                .with_count(if device_count == 0 {
                     DEVICES_MAX
                 } else {
-                    present.max(wanted)
+                    device_count.max(requested)
                 })
-                .claim(host, wanted);
+                .claim(host, requested);
         }
         let visible = Gpus::visible(grant);
-        let own = grant.own_gpus(visible.count());
-        if wanted > Some(own.len() as u32) {
-            return Gpus::of(&variable, devices, wanted);
+        let own_indices = grant.own_gpus(visible.count());
+        if requested > Some(own_indices.len() as u32) {
+            return Gpus::of(&variable, devices, requested);
         }
         visible.select(&Vec::from_iter(
-            own.take(wanted.unwrap_or(u32::MAX) as usize),
+            own_indices.take(requested.unwrap_or(u32::MAX) as usize),
         ))
     }
 
@@ -70,7 +71,7 @@ impl Gpus {
         grant.own_gpus(Gpus::visible(grant).count()).len() as u32
     }
 
-    /// Returns the job's GPUs on this node, or outside a job the host's GPUs.
+    /// Returns the job's GPUs on this node or, outside a job, the host's GPUs.
     fn visible(grant: &Grant) -> Gpus {
         Gpus::of(
             &variable,
@@ -79,17 +80,18 @@ impl Gpus {
         )
     }
 
-    /// Keeps at most `wanted` devices that no other worker of `group` has claimed on this host.
-    fn claim(self, group: &str, wanted: u32) -> Gpus {
-        let free = (0..self.count()).filter(|at| claim_name(&format!("muster-gpu-{group}-{at}")));
-        self.select(&Vec::from_iter(free.take(wanted as usize)))
+    /// Takes host-wide locks on up to `requested` devices that no other worker in `group` holds,
+    /// and keeps only those devices.
+    fn claim(self, group: &str, requested: u32) -> Gpus {
+        let free = (0..self.count()).filter(|index| claim_name(&format!("muster-gpu-{group}-{index}")));
+        self.select(&Vec::from_iter(free.take(requested as usize)))
     }
 
     fn select(mut self, positions: &[u32]) -> Gpus {
         for (_, names) in &mut self.variables {
             *names = positions
                 .iter()
-                .filter_map(|at| names.get(*at as usize).cloned())
+                .filter_map(|index| names.get(*index as usize).cloned())
                 .collect();
         }
         self
@@ -123,7 +125,7 @@ impl Gpus {
         names.iter().map(node_of).collect()
     }
 
-    fn of(variable: &impl Fn(&str) -> Option<String>, devices: &Path, wanted: Option<u32>) -> Gpus {
+    fn of(variable: &impl Fn(&str) -> Option<String>, devices: &Path, requested: Option<u32>) -> Gpus {
         let (nvidia, has_amd) = (
             count_devices(devices, "nvidia"),
             devices.join("kfd").exists(),
@@ -140,12 +142,12 @@ impl Gpus {
             .map(|(_, names)| names.len() as u32)
             .min()
         {
-            let most = if is_batch_job(variable) {
+            let limit = if is_batch_job(variable) {
                 given
             } else {
                 u32::MAX
             };
-            return gpus.with_count(wanted.map_or(given, |wanted| wanted.min(most)));
+            return gpus.with_count(requested.map_or(given, |requested| requested.min(limit)));
         }
         let (names, found): (&[&str], _) = match (is_amd, nvidia) {
             (true, _) => (&[ROCR], count_devices(&devices.join("dri"), "renderD")),
@@ -154,12 +156,12 @@ impl Gpus {
         };
         gpus.variables = names.iter().map(|name| (*name, Vec::new())).collect();
         // A batch job without assigned devices gets no GPUs, even if its host has some.
-        gpus.with_count(wanted.unwrap_or(if is_batch_job(variable) { 0 } else { found }))
+        gpus.with_count(requested.unwrap_or(if is_batch_job(variable) { 0 } else { found }))
     }
 
-    /// Returns the devices that the variables name.
+    /// Returns the devices listed in the environment variables.
     fn given(variable: &impl Fn(&str) -> Option<String>, is_amd: bool) -> Gpus {
-        let of_grid_engine = || {
+        let from_grid_engine = || {
             Some(
                 variable("SGE_HGR_gpu")?
                     .replace("gpu", "")
@@ -167,7 +169,7 @@ impl Gpus {
             )
         };
         let cuda = variable(CUDA)
-            .or_else(of_grid_engine)
+            .or_else(from_grid_engine)
             .map(|value| (CUDA, names(&value)));
         match variable(ROCR).map(|value| (ROCR, names(&value))) {
             Some(rocr) if is_amd => Gpus {
@@ -184,15 +186,15 @@ impl Gpus {
         }
     }
 
-    /// Truncates or extends the list to `wanted` GPUs. Added GPUs get the lowest unused numbers.
-    fn with_count(mut self, wanted: u32) -> Gpus {
+    /// Truncates or extends the list to `requested` GPUs. Added GPUs get the lowest unused numbers.
+    fn with_count(mut self, requested: u32) -> Gpus {
         for (_, names) in &mut self.variables {
-            names.truncate(wanted as usize);
+            names.truncate(requested as usize);
             let known = names.clone();
             let free = (0..u32::MAX)
                 .map(|number| number.to_string())
                 .filter(|name| !known.contains(name));
-            names.extend(free.take(wanted as usize - known.len()));
+            names.extend(free.take(requested as usize - known.len()));
         }
         self
     }
@@ -203,7 +205,8 @@ impl Gpus {
         first.map_or(0, |(_, names)| names.len() as u32)
     }
 
-    /// The variables that name the devices at these positions to a program.
+    /// Returns the environment variables that restrict a program to the GPUs at the indices
+    /// `devices`.
     pub(super) fn environment(&self, devices: &[u32]) -> Vec<(&'static str, String)> {
         if devices.is_empty() {
             return Vec::new();
@@ -233,16 +236,16 @@ impl Gpus {
 fn nvidia_devices() -> Vec<(String, String)> {
     let mut command = Command::new("nvidia-smi");
     command.args(["--query-gpu=uuid,pci.bus_id", "--format=csv,noheader"]);
-    let printed = read_output(command, Duration::from_secs(10)).unwrap_or_default();
+    let stdout = read_output(command, Duration::from_secs(10)).unwrap_or_default();
     let device = |line: &str| {
-        // The PCI domain has eight digits here, and four in sysfs.
+        // Strip four zeros, because the PCI domain has eight digits here and four in sysfs.
         let (uuid, bus) = line.split_once(", 0000")?;
         Some((
             uuid.to_owned(),
             format!("/sys/bus/pci/devices/{}", bus.to_lowercase()),
         ))
     };
-    printed.lines().filter_map(device).collect()
+    stdout.lines().filter_map(device).collect()
 }
 
 /// Returns the sysfs directory of each AMD GPU that this process may open, with an empty UUID.
@@ -259,7 +262,7 @@ fn amd_devices() -> Vec<(String, String)> {
         .collect()
 }
 
-/// More GPUs than any host has.
+/// An upper bound on the number of GPUs in one host.
 const DEVICES_MAX: u32 = 64;
 
 /// Counts the files in `dir` whose names are `prefix` and a number.
@@ -298,7 +301,7 @@ mod tests {
         assert_eq!(claim().count(), 0);
     }
 
-    fn gpus(variables: &[(&str, &str)], devices: &[&str], wanted: Option<u32>) -> Gpus {
+    fn gpus(variables: &[(&str, &str)], devices: &[&str], requested: Option<u32>) -> Gpus {
         let dir = tempfile::tempdir().expect("a directory");
         for device in devices {
             let path = dir.path().join(device);
@@ -309,7 +312,7 @@ mod tests {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
         };
-        Gpus::of(&variable, dir.path(), wanted)
+        Gpus::of(&variable, dir.path(), requested)
     }
 
     #[test]
@@ -333,13 +336,13 @@ mod tests {
     #[test]
     fn device_variables_follow_vendor_numbering() {
         let both = [(CUDA, "4,5,6"), (ROCR, "4,5,6")];
-        let told = |devices: &[&str]| gpus(&both, devices, None).environment(&[1, 2]);
+        let task_environment = |devices: &[&str]| gpus(&both, devices, None).environment(&[1, 2]);
         assert_eq!(
-            told(&["nvidia0"]),
+            task_environment(&["nvidia0"]),
             [(CUDA, "5,6".to_owned()), (ROCR, "5,6".to_owned())]
         );
         assert_eq!(
-            told(&["kfd"]),
+            task_environment(&["kfd"]),
             [(ROCR, "5,6".to_owned()), (CUDA, "0,1".to_owned())]
         );
         assert!(gpus(&both, &[], None).environment(&[]).is_empty());

@@ -1,4 +1,5 @@
-//! Recovers the results that a worker logged before its `muster` command was killed.
+//! Recovers the results that a worker saved on disk before it was killed together with the `muster`
+//! command that started it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,12 +10,13 @@ use muster_proto::task::Argv;
 
 use super::translate::ended_result;
 
-/// Returns the latest results of the worker whose state directory is `worker_dir`, each with its program and arguments.
+/// Returns the latest results saved in the worker state directory `worker_dir`, each with its
+/// task's command line.
 pub fn read_left_results(worker_dir: &Path) -> Vec<(Argv, Arc<RunResult>)> {
     let results = read_results(&worker_dir.join(RESULTS_DIR)).into_iter();
     let results = results.filter_map(|(argv, finished)| Some((argv, ended_result(finished)?)));
     results.collect()
 }
 
-/// The directory for copies of the latest results, in the state directory of a command's worker.
+/// The subdirectory of a worker's state directory that holds the saved results.
 pub(crate) const RESULTS_DIR: &str = "results";

@@ -1,7 +1,8 @@
 //! Decides which attempts on an unprivileged worker get an overlay mount for their large inputs.
 //!
-//! Only root can mount an overlay directly. Other users need a user namespace, in which setuid
-//! programs fail.
+//! An overlay avoids copying the inputs for each slot, but only root can mount one directly. Other
+//! users need a user namespace, which breaks setuid programs, so it is not always used. The
+//! namespace belongs to a slot's supervisor, the process that runs the slot's attempts.
 
 use muster_executor::{Confinement, RunSpec, UserNamespace};
 
@@ -9,7 +10,7 @@ use muster_executor::{Confinement, RunSpec, UserNamespace};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Overlay {
     Never,
-    /// If a copy in each slot would exceed the cache, or half of the free disk.
+    /// When one copy per slot would exceed the cache size or half of the free disk space.
     #[default]
     Auto,
     /// Whenever the attempt has large inputs.
@@ -20,14 +21,14 @@ pub enum Overlay {
 #[derive(Clone, Copy, Debug)]
 pub struct OverlayRule {
     pub when: Overlay,
-    /// The bytes that the copies of all slots may take.
+    /// Maximum total size of input copies across all slots before `Auto` uses an overlay.
     pub copies_bytes_max: u64,
     /// The worker's cores, in thousandths.
     pub cores_milli: u32,
 }
 
 impl OverlayRule {
-    /// The rule of a worker that never makes a user namespace for an overlay.
+    /// A policy that never creates a user namespace for an overlay.
     pub const NEVER: Self = Self {
         when: Overlay::Never,
         copies_bytes_max: 0,
@@ -37,11 +38,11 @@ impl OverlayRule {
     /// Returns whether a run's supervisor should create a user namespace for an overlay.
     pub(super) fn namespace_for(&self, run: &RunSpec) -> UserNamespace {
         let slots = self.cores_milli / run.shared.cores_milli.max(1);
-        let copies = || run.overlay_bytes().saturating_mul(slots.max(1).into());
+        let copy_bytes = || run.overlay_bytes().saturating_mul(slots.max(1).into());
         let is_wanted = match self.when {
             Overlay::Never => false,
-            Overlay::Auto => copies() > self.copies_bytes_max,
-            Overlay::Always => copies() > 0,
+            Overlay::Auto => copy_bytes() > self.copies_bytes_max,
+            Overlay::Always => copy_bytes() > 0,
         };
         if is_wanted {
             UserNamespace::ForOverlay
@@ -51,7 +52,8 @@ impl OverlayRule {
     }
 }
 
-/// The confinement that a slot's supervisors obtained for each `UserNamespace` setting.
+/// Remembers which kind of isolation a slot's supervisors actually obtained for each
+/// `UserNamespace` setting.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct KnownConfinements {
     as_configured: Option<Confinement>,
@@ -64,9 +66,10 @@ impl KnownConfinements {
         *self.of(namespace) = Some(confinement);
     }
 
-    /// Returns whether a supervisor with `present` must be replaced for a run that wants `namespace`.
-    pub fn needs_other(&mut self, namespace: UserNamespace, present: Confinement) -> bool {
-        present != Confinement::MountNamespace && *self.of(namespace) != Some(present)
+    /// Returns whether a supervisor with the confinement `current` must be replaced for a run that
+    /// wants `namespace`.
+    pub fn needs_other(&mut self, namespace: UserNamespace, current: Confinement) -> bool {
+        current != Confinement::MountNamespace && *self.of(namespace) != Some(current)
     }
 
     fn of(&mut self, namespace: UserNamespace) -> &mut Option<Confinement> {

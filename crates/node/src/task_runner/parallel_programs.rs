@@ -30,8 +30,9 @@ pub(super) const THREAD_COUNTS: [&str; 17] = [
     "SLURM_CPUS_ON_NODE",
 ];
 
-/// Launchers of Open MPI 4 and 5 and of Intel MPI bind their ranks from the first core on, whatever
-/// else runs there. Open MPI also refuses more ranks than it has slots.
+/// Turns off CPU binding, because Open MPI 4 and 5 and Intel MPI bind ranks starting at the first
+/// core, regardless of other tasks. Also allows oversubscription, because Open MPI otherwise
+/// refuses more ranks than it has slots.
 const NO_BINDING: [(&str, &str); 5] = [
     ("OMPI_MCA_hwloc_base_binding_policy", "none"),
     ("OMPI_MCA_rmaps_base_oversubscribe", "1"),
@@ -39,12 +40,13 @@ const NO_BINDING: [(&str, &str); 5] = [
     ("PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe"),
     ("I_MPI_PIN", "0"),
 ];
-/// The ranks that Open MPI starts without `-n`.
+/// Variables that set how many ranks Open MPI starts without `-n`.
 const DEFAULT_RANKS: [&str; 2] = [
     "OMPI_MCA_orte_set_default_slots",
     "PRTE_MCA_prte_set_default_slots",
 ];
-/// In a batch job, launchers would assume that the job's whole allocation belongs to the task.
+/// Makes MPI launchers ignore the batch job. Otherwise they would assume that the task owns the
+/// job's whole allocation.
 const IGNORE_JOB: [(&str, &str); 5] = [
     ("OMPI_MCA_ras", "^slurm,tm,gridengine,lsf"),
     ("PRTE_MCA_ras", "^slurm,pbs,gridengine,lsf"),
@@ -63,32 +65,32 @@ pub(super) struct Launchers {
 }
 
 impl Launchers {
-    /// Looks at the job of this process. Only a worker that serves a site keeps steps on its node:
-    /// with `muster run` in a job, `srun` is how tasks reach the other nodes.
+    /// Detects this process's batch job. Only a worker that serves a site confines `srun` to its
+    /// own node, because under `muster run` in a job, tasks need `srun` to reach the other nodes.
     pub fn detect(serves_site: bool) -> Launchers {
-        let place = variable("SLURM_JOB_ID")
+        let job_and_node = variable("SLURM_JOB_ID")
             .zip(variable("SLURMD_NODENAME"))
             .filter(|_| serves_site);
         Launchers {
             is_in_job: is_batch_job(&variable),
-            srun_dir: place.and_then(|(job, node)| write_srun(&job, &node)),
+            srun_dir: job_and_node.and_then(|(job, node)| write_srun(&job, &node)),
         }
     }
 
     /// Returns the default variables for a task with `cores` cores. Variables set by the user take
     /// precedence.
     pub fn defaults(&self, cores: &str) -> impl Iterator<Item = (&'static str, String)> {
-        let of_job = IGNORE_JOB.into_iter().filter(|_| self.is_in_job);
+        let job_settings = IGNORE_JOB.into_iter().filter(|_| self.is_in_job);
         let overlap = self.srun_dir.as_ref().map(|_| ("SLURM_OVERLAP", "1"));
         let fixed = NO_BINDING
             .into_iter()
-            .chain(of_job)
+            .chain(job_settings)
             .chain(overlap)
             .map(|(name, value)| (name, value.to_owned()));
         fixed.chain(DEFAULT_RANKS.map(|name| (name, cores.to_owned())))
     }
 
-    /// Whether tasks get steps of the worker's Slurm job.
+    /// Returns whether tasks get the `srun` wrapper.
     pub fn has_srun(&self) -> bool {
         self.srun_dir.is_some()
     }
@@ -112,8 +114,9 @@ pub(super) fn remove_launcher(variables: &mut Vec<(String, String)>) {
         JSM_NAMESPACE_ FLUX_TASK_ SLURM_STEP SLURM_SRUN_COMM_ SLURM_PMI SLURM_CPU_BIND SLURM_LAUNCH_NODE_ \
         SLURM_PROCID SLURM_LOCALID SLURM_NODEID SLURM_GTIDS SLURM_TASK_PID SLURM_NTASKS SLURM_NPROCS \
         PBS_NODENUM PBS_TASKNUM PBS_VNODENUM";
-    variables.retain(|(name, _)| !STARTS.split(' ').any(|start| name.starts_with(start)));
-    // A login shell may put the real `srun` first again, which would run a program on each node.
+    variables.retain(|(name, _)| !STARTS.split(' ').any(|prefix| name.starts_with(prefix)));
+    // Set the node count to 1, because a login shell may put the real `srun` back at the front of
+    // `PATH`, and it would then run the program on every node.
     for (name, count) in variables {
         if matches!(name.as_str(), "SLURM_NNODES" | "SLURM_JOB_NUM_NODES") {
             "1".clone_into(count);
@@ -128,24 +131,25 @@ pub(super) fn remove_launcher(variables: &mut Vec<(String, String)>) {
 /// and take precedence, but other nodes stay excluded. A job submitted by a task inherits the
 /// search path; there, the wrapper calls the real `srun` unchanged.
 fn write_srun(job: &str, node: &str) -> Option<TempDir> {
-    let real = real_program("srun", None).ok()?;
+    let real_srun = real_program("srun", None).ok()?;
     let script = format!(
         "#!/bin/sh\n\
-         [ \"${{SLURM_JOB_ID-}}\" = {job} ] || exec {real} \"$@\"\n\
+         [ \"${{SLURM_JOB_ID-}}\" = {job} ] || exec {real_srun} \"$@\"\n\
          unset SLURM_CPUS_PER_TASK SLURM_TRES_PER_TASK SLURM_NTASKS_PER_NODE SLURM_DISTRIBUTION SLURM_NPROCS\n\
          unset SLURM_CPU_BIND SLURM_CPU_BIND_TYPE SLURM_CPU_BIND_LIST SLURM_CPU_BIND_VERBOSE {binding}\n\
          export SLURM_NNODES=1 SLURM_NTASKS=1 SLURM_EXPORT_ENV=ALL\n\
          for word; do case $word in --ntasks-per-n* | --tasks-per-n*) unset SLURM_NTASKS ;; esac; done\n\
          others=$({scontrol} show hostnames 2> /dev/null | grep -Fvx {node} | paste -sd, -)\n\
-         exec {real} --nodes=1 --nodelist={node} ${{others:+\"--exclude=$others\"}} --cpu-bind=quiet,none \"$@\"\n",
-        scontrol = quote(real.with_file_name("scontrol").to_str()?),
-        // A step runs outside the CPUs of a pinned task, so its threads must not bind.
+         exec {real_srun} --nodes=1 --nodelist={node} ${{others:+\"--exclude=$others\"}} --cpu-bind=quiet,none \"$@\"\n",
+        scontrol = quote(real_srun.with_file_name("scontrol").to_str()?),
+        // Unset the thread binding variables, because a step does not run on the CPUs that its task
+        // is pinned to.
         binding = muster_worker::binding::VARIABLES.join(" "),
         job = quote(job),
-        real = quote(real.to_str()?),
+        real_srun = quote(real_srun.to_str()?),
         node = quote(node)
     );
-    let written = tempfile::Builder::new()
+    let result = tempfile::Builder::new()
         .prefix("muster-srun-")
         .tempdir()
         .and_then(|dir| {
@@ -153,7 +157,7 @@ fn write_srun(job: &str, node: &str) -> Option<TempDir> {
             fs::write(&path, script)?;
             fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).map(|()| dir)
         });
-    written
+    result
         .inspect_err(
             |error| tracing::warn!(%error, "srun in a task may start its step on another node"),
         )

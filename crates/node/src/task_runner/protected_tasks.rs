@@ -1,4 +1,5 @@
-//! Decides which tasks of a worker have limited access to files (P8).
+//! Decides which of a worker's tasks get restricted file access, so that tasks from invited
+//! submitters cannot read the worker's keys (guarantee P8).
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ pub struct TaskProtection {
 }
 
 impl TaskProtection {
-    /// Returns the limits of the tasks of a template.
+    /// Returns the restrictions for tasks that use `template`, or `None` if they are unrestricted.
     pub(super) fn of(&self, template: &Template) -> Option<Arc<FileAccess>> {
         let is_limited = match self.access.protection {
             Protection::None => false,

@@ -1,5 +1,5 @@
-//! Serves one slot: starts its supervisor when it is first needed, and passes on requests and
-//! results.
+//! Serves one of a worker's slots. Starts the slot's supervisor, the process that executes its runs
+//! (task attempts), and relays requests and results.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,9 +25,10 @@ use super::overlay::{KnownConfinements, OverlayRule};
 use super::translate::run_end;
 use crate::driver::ENDING_SIGNALS;
 
-/// Bytes read from a supervisor at once. An ordinary result takes a few hundred.
+/// Size of the buffer for reading from a supervisor. A typical result takes a few hundred bytes.
 const READ_BYTES: usize = 16 << 10;
-/// The small outputs of one run that pass through memory. Further outputs become separate files.
+/// Maximum total size of the small outputs that one run returns in memory. Further outputs are
+/// stored as separate files.
 const SMALL_OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// The task that serves one slot.
@@ -37,7 +38,7 @@ pub(super) struct SlotTask {
     pub(super) requests: mpsc::Receiver<ToSupervisor>,
     pub(super) free: mpsc::Sender<RunId>,
     pub(super) ended: mpsc::Sender<RunnerEvent>,
-    /// Whether a signal that has ended a run may have been meant for the whole batch job of this worker.
+    /// Whether a signal that kills a run may have been sent to the worker's whole batch job.
     pub(super) shares_signals: bool,
     pub(super) overlay: OverlayRule,
     pub(super) threads: ThreadPool,
@@ -72,7 +73,7 @@ struct AssignedRun {
     inputs: Vec<InputFile>,
 }
 
-/// The task runner was dropped, and nothing receives results any more.
+/// The task runner was dropped, so results can no longer be delivered.
 struct RunnerGone;
 
 impl SlotTask {
@@ -81,10 +82,10 @@ impl SlotTask {
     pub(super) async fn serve(mut self) {
         let mut supervisor: Option<SupervisorConnection> = None;
         loop {
-            let unsuited = supervisor
+            let deferred = supervisor
                 .as_mut()
                 .and_then(|connection| connection.unsuited.take());
-            let result = match (&mut supervisor, unsuited) {
+            let result = match (&mut supervisor, deferred) {
                 (_, Some(request)) => {
                     supervisor = None;
                     self.start_supervisor(&mut supervisor, request).await
@@ -95,7 +96,7 @@ impl SlotTask {
                         self.start_supervisor(&mut supervisor, ToSupervisor::Run(run))
                             .await
                     }
-                    // These came too late: no run is in progress.
+                    // Ignore these requests, because the run that they refer to is already over.
                     Some(
                         ToSupervisor::Shared(_)
                         | ToSupervisor::Cancel { .. }
@@ -137,7 +138,8 @@ impl SlotTask {
         match self.connect(namespace).await {
             Ok((stream, server, confinement)) => {
                 self.confinements.note(namespace, confinement);
-                // A new supervisor removes its predecessor's input copies.
+                // Reset the reported size, because a new supervisor removes its predecessor's input
+                // copies.
                 self.report_copies(0).await;
                 let connection = supervisor.insert(SupervisorConnection {
                     stream,
@@ -177,7 +179,7 @@ impl SlotTask {
 
     async fn report_copies(&self, bytes: u64) {
         let slot = self.number;
-        // A worker that has stopped needs no report.
+        // Ignore the error, which means that the worker has stopped.
         (self
             .ended
             .send(RunnerEvent::CopiesKept { slot, bytes })
@@ -185,7 +187,8 @@ impl SlotTask {
             .ok();
     }
 
-    /// Passes on one request, or reports the results that the supervisor sends.
+    /// Waits for either a request to forward to the supervisor or a message from it, and handles
+    /// that.
     async fn exchange(
         &mut self,
         connection: &mut SupervisorConnection,
@@ -237,17 +240,18 @@ impl SlotTask {
                         ));
                     };
                     let (mut end, missing_inputs) = run_end(*finished, &assigned.inputs);
-                    if let Some(AttemptEnd::Ran(ran)) = &mut end
+                    if let Some(AttemptEnd::Ran(run_result)) = &mut end
                         && connection.is_for_overlay
-                        && ran.result.is_err()
+                        && run_result.result.is_err()
                     {
-                        Arc::make_mut(ran).failed_in_user_namespace = true;
+                        Arc::make_mut(run_result).failed_in_user_namespace = true;
                     }
                     if self.shares_signals
-                        && let Some(spread) = signal_spread(end.as_ref())
+                        && let Some(delay) = signal_spread(end.as_ref())
                     {
-                        // If this worker is told to exit as well, it gives the attempt back before it learns of this end.
-                        sleep(spread).await;
+                        // Delay the report. If the worker receives the same signal, it then returns
+                        // the attempt to its parent instead of reporting a failure.
+                        sleep(delay).await;
                     }
                     if self
                         .report(assigned.run, end, missing_inputs)
@@ -258,7 +262,7 @@ impl SlotTask {
                     }
                 }
                 FromSupervisor::CopiesKept(bytes) => self.report_copies(bytes).await,
-                FromSupervisor::Refused(why) => return Err(io::Error::other(why)),
+                FromSupervisor::Refused(reason) => return Err(io::Error::other(reason)),
                 FromSupervisor::Ready(_) => {}
             }
         }
@@ -293,7 +297,8 @@ impl SlotTask {
         self.ended.send(ended).await.map_err(|_| RunnerGone)
     }
 
-    /// Finds out whether the host or the task has killed a supervisor that `server` has started.
+    /// Determines whether a supervisor died because of a host problem or because of its task.
+    /// `server` identifies the fork server that started it.
     async fn explain_death(&self, server: u32) -> Loss {
         let fork_server = Arc::clone(&self.fork_server);
         match self
@@ -315,11 +320,11 @@ impl SlotTask {
         Some(self.overlay.namespace_for(run))
     }
 
-    /// Returns whether a run needs a supervisor with a user namespace and has none, or the reverse.
+    /// Returns whether `request` needs a supervisor with a different user namespace setting.
     fn needs_other(&mut self, connection: &SupervisorConnection, request: &ToSupervisor) -> bool {
-        let present = connection.confinement;
+        let current = connection.confinement;
         (self.namespace_for(request))
-            .is_some_and(|namespace| self.confinements.needs_other(namespace, present))
+            .is_some_and(|namespace| self.confinements.needs_other(namespace, current))
     }
 
     async fn connect(
@@ -340,15 +345,16 @@ impl SlotTask {
     }
 }
 
-/// Returns the time within which a signal to the whole batch job reaches this worker, if such a signal may have ended a run.
+/// Returns how long to delay reporting a run that a job-wide signal may have killed: long enough
+/// for the signal to reach this worker too. Returns `None` for other runs.
 fn signal_spread(end: Option<&AttemptEnd>) -> Option<Duration> {
-    let AttemptEnd::Ran(ran) = end? else {
+    let AttemptEnd::Ran(run_result) = end? else {
         return None;
     };
-    if ran.interruption.is_some() {
+    if run_result.interruption.is_some() {
         return None;
     }
-    let number = match &ran.result {
+    let number = match &run_result.result {
         Err(Failure::Signal(number)) => *number,
         Err(Failure::Exit(code)) => code - 128,
         _ => return None,
@@ -377,8 +383,8 @@ fn is_no_space(error: &io::Error) -> bool {
 
 /// Returns all files that a run reads from the store.
 fn all_inputs(run: &RunSpec) -> Vec<InputFile> {
-    let packs = run.made_inputs.iter().filter_map(|made| made.pack.as_ref());
-    let saved = run
+    let packs = run.made_inputs.iter().filter_map(|input| input.pack.as_ref());
+    let checkpoint_files = run
         .checkpoint
         .iter()
         .flat_map(|spec| spec.previous.all_files());
@@ -386,7 +392,7 @@ fn all_inputs(run: &RunSpec) -> Vec<InputFile> {
         .iter()
         .chain(&run.software)
         .chain(packs)
-        .chain(saved)
+        .chain(checkpoint_files)
         .cloned()
         .collect()
 }
@@ -419,7 +425,8 @@ impl SupervisorConnection {
             });
         }
         encode(&request, &mut self.frame);
-        // A supervisor reads nothing while it sends outputs, so both sides could wait for each other.
+        // Keep reading while writing. A supervisor does not read while it sends outputs, so the two
+        // sides could otherwise deadlock.
         let (mut reader, mut writer) = self.stream.split();
         let mut write = std::pin::pin!(writer.write_all(&self.frame));
         loop {
@@ -432,8 +439,8 @@ impl SupervisorConnection {
     }
 
     fn remove_run(&mut self, run: RunId) -> Option<AssignedRun> {
-        let at = self.runs.iter().position(|assigned| assigned.run == run)?;
-        self.runs.remove(at)
+        let index = self.runs.iter().position(|assigned| assigned.run == run)?;
+        self.runs.remove(index)
     }
 }
 
@@ -445,20 +452,20 @@ mod tests {
 
     #[test]
     fn an_end_that_a_signal_to_the_whole_job_may_have_caused_is_held_back() {
-        let spread = |result| {
-            let ran = RunResult::without_run("w".to_owned(), result);
-            signal_spread(Some(&AttemptEnd::Ran(Arc::new(ran))))
+        let delay = |result| {
+            let run_result = RunResult::without_run("w".to_owned(), result);
+            signal_spread(Some(&AttemptEnd::Ran(Arc::new(run_result))))
         };
         let held_back = |ms| Some(Duration::from_millis(ms));
         // SIGTERM and SIGXCPU, and the exit statuses that shells report for them.
-        for told in [15, 24] {
-            assert_eq!(spread(Err(Failure::Signal(told))), held_back(1_000));
-            assert_eq!(spread(Err(Failure::Exit(128 + told))), held_back(1_000));
+        for signal in [15, 24] {
+            assert_eq!(delay(Err(Failure::Signal(signal))), held_back(1_000));
+            assert_eq!(delay(Err(Failure::Exit(128 + signal))), held_back(1_000));
         }
-        // SIGSEGV, and a program's own code.
-        assert_eq!(spread(Err(Failure::Exit(128 + 11))), held_back(20));
-        assert_eq!(spread(Err(Failure::Exit(1))), held_back(20));
-        assert_eq!(spread(Ok(())), None);
-        assert_eq!(spread(Err(Failure::TimeLimit)), None);
+        // SIGSEGV, and an ordinary exit status.
+        assert_eq!(delay(Err(Failure::Exit(128 + 11))), held_back(20));
+        assert_eq!(delay(Err(Failure::Exit(1))), held_back(20));
+        assert_eq!(delay(Ok(())), None);
+        assert_eq!(delay(Err(Failure::TimeLimit)), None);
     }
 }

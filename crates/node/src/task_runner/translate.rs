@@ -1,4 +1,9 @@
-//! Translates between the worker's state machine and the slot supervisors.
+//! Translates between the worker's state machine and the slot supervisors, the processes that
+//! execute task attempts (runs). Builds each run's specification and environment, and classifies
+//! its result.
+//!
+//! An in-place task runs in the user's own directory instead of a sandbox, and brings the
+//! environment of the user's shell.
 
 use std::env;
 use std::ffi::OsString;
@@ -25,7 +30,7 @@ const USUAL_VARIABLES: [&str; 8] = [
 /// The variables that describe an attempt.
 const ATTEMPT_VARIABLES: [&str; 3] = ["MUSTER_TASK_ID", "MUSTER_ATTEMPT", "MUSTER_MASTER"];
 
-/// The environment variables that all tasks of a worker have in common.
+/// The environment variables that all of a worker's tasks share.
 #[derive(Debug)]
 pub struct BaseEnv {
     launchers: Launchers,
@@ -33,7 +38,7 @@ pub struct BaseEnv {
     source: EnvSource,
 }
 
-/// The variables of a worker's own environment that its tasks inherit.
+/// Which of the worker's environment variables its tasks inherit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EnvSource {
     /// Only the variables that every program needs.
@@ -41,7 +46,8 @@ pub enum EnvSource {
     /// All variables except Muster's own, and except variables that would make an MPI program join
     /// the worker's job step.
     Worker,
-    /// All: the worker belongs to one command of the user, whose environment it has.
+    /// All variables. Used by a worker that serves a single user command and has that command's
+    /// environment.
     Command,
 }
 
@@ -49,14 +55,14 @@ impl BaseEnv {
     /// Returns the variables for tasks at `site`.
     pub fn new(site: &str, source: EnvSource) -> Self {
         let text = |text: OsString| os_text::encode(text.as_encoded_bytes()).into_owned();
-        let all = env::vars_os().map(|(name, value)| (text(name), text(value)));
+        let merged = env::vars_os().map(|(name, value)| (text(name), text(value)));
         let is_inherited = |name: &str| match source {
             EnvSource::Clean => USUAL_VARIABLES.contains(&name),
             EnvSource::Worker => !name.starts_with("MUSTER_"),
             EnvSource::Command => true,
         };
         let mut variables: Vec<(String, String)> =
-            all.filter(|(name, _)| is_inherited(name)).collect();
+            merged.filter(|(name, _)| is_inherited(name)).collect();
         if !variables.iter().any(|(name, _)| name == "PATH") {
             variables.push(("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned()));
         }
@@ -77,7 +83,7 @@ impl BaseEnv {
         }
     }
 
-    /// Returns whether the worker serves a site, and not one command of a user.
+    /// Returns whether the worker serves a site, as opposed to a single user command.
     pub(super) fn belongs_to_site(&self) -> bool {
         match self.source {
             EnvSource::Clean | EnvSource::Worker => true,
@@ -94,7 +100,8 @@ pub(super) fn shared_spec(
     gpus: Vec<(&'static str, String)>,
 ) -> SharedSpec {
     let mut shared = SharedSpec {
-        // Share a function server's command line, which usually contains its whole program.
+        // For a function call, the command line starts the long-lived function server and usually
+        // contains its whole program, so share it instead of sending it with each run.
         argv: match start.call {
             Some(_) => start.argv.clone(),
             None => Argv::default(),
@@ -105,7 +112,8 @@ pub(super) fn shared_spec(
         prefers_bash: start.template.prefers_bash,
         cores_milli: start.resources.cores_milli,
         processors: start.cpus.clone(),
-        // A submitter must not name a directory on the hosts of a site.
+        // Ignore this setting on a site's worker, because a submitter must not choose a directory
+        // on the site's hosts.
         direct_dir: (start.template.direct_dir.as_deref())
             .filter(|_| !base_env.belongs_to_site())
             .map(|text| muster_proto::os_text::decode(text).into_owned()),
@@ -113,14 +121,16 @@ pub(super) fn shared_spec(
     };
     binding::confine(&mut shared.environment, &start.cpus);
     binding::confine(&mut shared.user_environment, &start.cpus);
-    // A job of Muster's own `sbatch` has Muster's `srun`.
+    // Skip the `srun` wrapper for a job from Muster's `sbatch` emulation, which uses Muster's own
+    // `srun`.
     if start.template.batch_job.is_none() {
         base_env.launchers.extend_path(&mut shared.environment);
         base_env.launchers.extend_path(&mut shared.user_environment);
     }
     for (name, value) in gpus {
         set(&mut shared.environment, name, value.clone());
-        // In the user's directory a run has the environment of the user's shell, which may name all devices.
+        // Override the user's value too, because the shell environment of an in-place task may list
+        // all GPUs.
         if start.in_place.is_some() {
             set(&mut shared.user_environment, name, value);
         }
@@ -128,7 +138,7 @@ pub(super) fn shared_spec(
     shared
 }
 
-/// Returns the request to a slot supervisor for a run that the state machine starts.
+/// Builds the request that makes a slot supervisor execute `start`.
 pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>, base_env: &BaseEnv) -> RunSpec {
     let argv = match start.call {
         Some(_) => Argv::default(),
@@ -168,8 +178,9 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>, base_env: &Bas
     run
 }
 
-/// Merges the worker's variables with the variables that describe the attempt. Later values take
-/// precedence, except that a task in the user's directory keeps everything that the user has set.
+/// Merges the worker's variables with the variables that describe the attempt's resources. The
+/// resource variables take precedence, except that an in-place task keeps the values that the user
+/// has set.
 fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
     let Resources {
         cores_milli,
@@ -178,7 +189,7 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
         disk_bytes,
     } = start.resources;
     let cores = cores_milli.div_ceil(1_000).max(1).to_string();
-    let facts = [
+    let resource_variables = [
         ("MUSTER_CORES", cores.clone()),
         ("CORES", cores.clone()),
         ("OMP_NUM_THREADS", cores.clone()),
@@ -186,43 +197,44 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
         ("DISK", (disk_bytes >> 20).to_string()),
         ("GPUS", gpus.to_string()),
     ];
-    let mut all = base_env.variables.clone();
+    let mut merged = base_env.variables.clone();
     if start.in_place.is_none() {
         // The inherited working directory does not apply in a sandbox.
-        all.retain(|(name, _)| !matches!(name.as_str(), "PWD" | "OLDPWD"));
+        merged.retain(|(name, _)| !matches!(name.as_str(), "PWD" | "OLDPWD"));
     } else if base_env.belongs_to_site() {
-        // The user's own environment comes with the task.
+        // An in-place task brings the user's environment, so keep only the site name and the batch
+        // job's variables.
         let has_steps = base_env.launchers.has_srun() && start.template.batch_job.is_none();
         let is_in_job = base_env.launchers.is_in_job && start.template.batch_job.is_none();
-        let is_of_job = |name: &str| {
+        let is_job_variable = |name: &str| {
             is_in_job && crate::pools::is_job_variable(name) && name != "OMP_NUM_THREADS"
         };
-        all.retain(|(name, _)| {
-            name == "MUSTER_SITE" || is_of_job(name) || has_steps && name.starts_with("SLURM")
+        merged.retain(|(name, _)| {
+            name == "MUSTER_SITE" || is_job_variable(name) || has_steps && name.starts_with("SLURM")
         });
     }
     if start.in_place.is_none() || base_env.belongs_to_site() {
-        let counts = all
+        let counts = merged
             .iter_mut()
             .filter(|(name, _)| THREAD_COUNTS.contains(&name.as_str()));
         counts.for_each(|(_, count)| count.clone_from(&cores));
     }
     for (name, value) in base_env.launchers.defaults(&cores) {
-        if all.iter().all(|(known, _)| known != name) {
-            all.push((name.to_owned(), value));
+        if merged.iter().all(|(existing, _)| existing != name) {
+            merged.push((name.to_owned(), value));
         }
     }
     // Remove inherited attempt variables, in case this worker itself runs as a task.
-    all.retain(|(name, _)| !ATTEMPT_VARIABLES.contains(&name.as_str()));
-    for (name, value) in facts {
-        let is_fixed = start.in_place.is_some() && !name.starts_with("MUSTER_");
-        match all.iter_mut().find(|(known, _)| known == name) {
-            Some(_) if is_fixed => {}
-            Some(known) => known.1 = value,
-            None => all.push((name.to_owned(), value)),
+    merged.retain(|(name, _)| !ATTEMPT_VARIABLES.contains(&name.as_str()));
+    for (name, value) in resource_variables {
+        let keeps_user_value = start.in_place.is_some() && !name.starts_with("MUSTER_");
+        match merged.iter_mut().find(|(existing, _)| existing == name) {
+            Some(_) if keeps_user_value => {}
+            Some(existing) => existing.1 = value,
+            None => merged.push((name.to_owned(), value)),
         }
     }
-    all
+    merged
 }
 
 /// Returns the variables that describe the attempt. A function server gets none, because it
@@ -242,29 +254,30 @@ fn attempt_variables(start: &StartRun) -> Vec<(String, String)> {
 }
 
 fn set(environment: &mut Vec<(String, String)>, name: &str, value: String) {
-    match environment.iter_mut().find(|(known, _)| known == name) {
-        Some(known) => known.1 = value,
+    match environment.iter_mut().find(|(existing, _)| existing == name) {
+        Some(existing) => existing.1 = value,
         None => environment.push((name.to_owned(), value)),
     }
 }
 
-/// Returns what the state machine is told of a finished run, and which of its `inputs` the store no longer has.
+/// Converts a finished run to an `AttemptEnd` for the state machine. Also returns the digests of
+/// the inputs that were damaged or could not be staged.
 pub(super) fn run_end(
     mut finished: FinishedRun,
     inputs: &[InputFile],
 ) -> (Option<AttemptEnd>, Vec<Digest>) {
-    let mut spoiled = std::mem::take(&mut finished.corrupted_inputs);
+    let mut bad_inputs = std::mem::take(&mut finished.corrupted_inputs);
     if let ExitReason::StagingFailed { name, .. } = &finished.reason {
         let failed = inputs.iter().filter(|input| input.name == *name);
-        spoiled.extend(failed.map(|input| input.file.digest));
+        bad_inputs.extend(failed.map(|input| input.file.digest));
     }
-    (classify(finished), spoiled)
+    (classify(finished), bad_inputs)
 }
 
-/// Returns the result of a run that has ended with one.
+/// Returns a finished run's result, or `None` if the attempt produced no result.
 pub(super) fn ended_result(finished: FinishedRun) -> Option<Arc<RunResult>> {
     match classify(finished)? {
-        AttemptEnd::Ran(ran) => Some(ran),
+        AttemptEnd::Ran(result) => Some(result),
         AttemptEnd::Lost(_) | AttemptEnd::TooLarge(_) => None,
     }
 }
@@ -311,12 +324,12 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         ExitReason::Overlapped => Err(Failure::Overlapped),
         ExitReason::DirectoryFull => Err(Failure::DirectoryFull),
         ExitReason::DiskFull => return Some(AttemptEnd::Lost(Loss::DiskFull)),
-        ExitReason::StagingFailed { name, reason: why } => {
-            tracing::warn!(%name, why, "an input could not be placed in a sandbox");
+        ExitReason::StagingFailed { name, reason: cause } => {
+            tracing::warn!(%name, why = cause, "an input could not be placed in a sandbox");
             return Some(AttemptEnd::Lost(Loss::NotStaged));
         }
-        ExitReason::CollectingFailed { name, reason: why } => {
-            tracing::warn!(%name, why, "an output could not be added to the content store");
+        ExitReason::CollectingFailed { name, reason: cause } => {
+            tracing::warn!(%name, why = cause, "an output could not be added to the content store");
             return Some(AttemptEnd::Lost(Loss::WorkerFault));
         }
     };
@@ -343,7 +356,7 @@ fn resource_usage(finished: &FinishedRun) -> ResourceUsage {
         read_bytes: finished.read_bytes,
         written_bytes: finished.written_bytes,
         disk_bytes: finished.disk_bytes,
-        // The worker's state machine sets it.
+        // Filled in later by the worker's state machine.
         processor_level: 0,
         ended_ms: muster_transport::clock::wall_ms(),
         cores_milli: 0,
@@ -375,16 +388,16 @@ fn lacks_resources(errno: i32) -> bool {
         Errno::TIMEDOUT,
     ];
     let mut host_errors = host_errors.iter();
-    let lacks = host_errors.any(|error| error.raw_os_error() == errno);
-    if lacks {
+    let is_host_problem = host_errors.any(|error| error.raw_os_error() == errno);
+    if is_host_problem {
         let error = std::io::Error::from_raw_os_error(errno);
         tracing::warn!(%error, "cannot start a task's program because of a problem on this host");
     }
-    lacks
+    is_host_problem
 }
 
-/// Returns `name` as a path, or a placeholder if it cannot be transferred.
+/// Converts `name` to a `RelPath`, using a placeholder if it is not valid.
 fn printable_path(name: &str) -> RelPath {
-    let bad = || RelPath::new("(unprintable)").expect("a plain word is a path");
-    RelPath::new(name).unwrap_or_else(|_| bad())
+    let placeholder = || RelPath::new("(unprintable)").expect("a plain word is a path");
+    RelPath::new(name).unwrap_or_else(|_| placeholder())
 }

@@ -1,4 +1,7 @@
 //! Tests that transferred files arrive complete and verified, or not at all.
+//!
+//! The nodes run the scripted state machine from `toy`: `does` makes it emit outputs, the `hears`
+//! methods wait for its inputs, and `hold` puts a file into a store.
 
 use std::sync::Arc;
 
@@ -50,15 +53,15 @@ async fn what_is_absent_or_longer_than_announced_does_not_arrive() {
     let (to_master, ..) = worker.hears_up().await;
     master.hears_up().await;
 
-    let nowhere = digest_of(b"nowhere");
-    fetch_one(&worker, to_master, nowhere, 100).await;
-    hear_ends(&mut worker, to_master, &[nowhere], FetchResult::Absent).await;
+    let missing = digest_of(b"nowhere");
+    fetch_one(&worker, to_master, missing, 100).await;
+    hear_ends(&mut worker, to_master, &[missing], FetchResult::Absent).await;
 
     for bytes in [pattern(1, 100), pattern(1, 2 << 20)] {
-        let long = hold(&master.store, &bytes);
-        fetch_one(&worker, to_master, long, bytes.len() as u64 - 1).await;
-        hear_ends(&mut worker, to_master, &[long], FetchResult::Failed).await;
-        assert_eq!(worker.store.contains(long), None);
+        let oversized = hold(&master.store, &bytes);
+        fetch_one(&worker, to_master, oversized, bytes.len() as u64 - 1).await;
+        hear_ends(&mut worker, to_master, &[oversized], FetchResult::Failed).await;
+        assert_eq!(worker.store.contains(oversized), None);
     }
 }
 
@@ -131,37 +134,37 @@ async fn hostile_requests_cost_a_stream_and_nothing_else() {
     let master = world.master();
     let user = world.dial(Role::User, "u", &master, LinkKind::Bulk).await;
     let digest = digest_of(b"x");
-    let put_of = |length: u64| {
+    let put_request = |length: u64| {
         [
             BulkRequest::Put(vec![digest]).encode(),
             length.to_le_bytes().to_vec(),
         ]
         .concat()
     };
-    let many = [&u32::to_le_bytes(40_000)[..], &[0; 40_000]].concat();
+    let oversized_request = [&u32::to_le_bytes(40_000)[..], &[0; 40_000]].concat();
     for bytes in [
         u32::MAX.to_le_bytes().to_vec(),
-        many,
+        oversized_request,
         vec![4, 0, 0, 0, 9, 9, 9, 9],
         vec![6, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f],
-        put_of(1 << 63),
-        put_of(OUTPUT_BYTES_MAX + 1),
-        put_of(ABSENT),
+        put_request(1 << 63),
+        put_request(OUTPUT_BYTES_MAX + 1),
+        put_request(ABSENT),
     ] {
-        let (mut sending, mut receiving) = user.open().await.expect("a stream");
-        sending.write_all(&bytes).await.ok();
+        let (mut send_stream, mut recv_stream) = user.open().await.expect("a stream");
+        send_stream.write_all(&bytes).await.ok();
         let mut answer = [0];
-        let refused = receiving.read_exact(&mut answer).await;
+        let result = recv_stream.read_exact(&mut answer).await;
         assert!(
-            matches!(refused, Err(ReadExactError::ReadError(_))),
-            "{refused:?}"
+            matches!(result, Err(ReadExactError::ReadError(_))),
+            "{result:?}"
         );
     }
     assert_eq!(have(&user, &[digest]).await, [0], "the connection lives on");
 }
 
 async fn fetch(node: &Node, link: LinkId, files: &[Vec<u8>], digests: &[Digest]) {
-    let wishes = files
+    let fetches = files
         .iter()
         .zip(digests)
         .map(|(contents, digest)| Output::Fetch {
@@ -170,7 +173,7 @@ async fn fetch(node: &Node, link: LinkId, files: &[Vec<u8>], digests: &[Digest])
             bytes: contents.len() as u64,
             urgency: Urgency::Staging,
         });
-    node.does(wishes.collect()).await;
+    node.does(fetches.collect()).await;
 }
 
 async fn fetch_one(node: &Node, link: LinkId, digest: Digest, bytes: u64) {
@@ -183,14 +186,14 @@ async fn fetch_one(node: &Node, link: LinkId, digest: Digest, bytes: u64) {
     .await;
 }
 
-/// Waits for these results, in any order.
-async fn hear_ends(node: &mut Node, from: LinkId, digests: &[Digest], how: FetchResult) {
-    let mut left = digests.to_vec();
-    while !left.is_empty() {
+/// Waits until the fetch of each digest has finished with `expected`, in any order.
+async fn hear_ends(node: &mut Node, from: LinkId, digests: &[Digest], expected: FetchResult) {
+    let mut pending = digests.to_vec();
+    while !pending.is_empty() {
         match node.hears().await {
-            Input::Fetched { link, digest, end } if link == from && end == how => {
-                let at = left.iter().position(|wanted| *wanted == digest);
-                left.swap_remove(at.expect("each ends once"));
+            Input::Fetched { link, digest, end } if link == from && end == expected => {
+                let index = pending.iter().position(|wanted| *wanted == digest);
+                pending.swap_remove(index.expect("each ends once"));
             }
             Input::Arriving { .. } => {}
             other => panic!("no end of a fetch but {other:?}"),
@@ -207,26 +210,26 @@ fn all_there(store: &Arc<ContentStore>, files: &[Vec<u8>]) {
 }
 
 async fn have(bulk: &Link, digests: &[Digest]) -> Vec<u8> {
-    let (mut sending, mut receiving) = bulk.open().await.expect("a stream");
+    let (mut send_stream, mut recv_stream) = bulk.open().await.expect("a stream");
     let request = BulkRequest::Have(digests.to_vec()).encode();
-    sending.write_all(&request).await.expect("written");
-    receiving.read_to_end(1_000).await.expect("an answer")
+    send_stream.write_all(&request).await.expect("written");
+    recv_stream.read_to_end(1_000).await.expect("an answer")
 }
 
-/// Puts `files` under `digests`. Returns `None` if the master refused.
+/// Uploads `files` under `digests`. Returns the master's status byte, or `None` if it refused.
 async fn put(bulk: &Link, digests: &[Digest], files: &[&[u8]]) -> Option<u8> {
-    let (mut sending, mut receiving) = bulk.open().await.expect("a stream");
+    let (mut send_stream, mut recv_stream) = bulk.open().await.expect("a stream");
     let request = BulkRequest::Put(digests.to_vec()).encode();
-    sending.write_all(&request).await.expect("written");
+    send_stream.write_all(&request).await.expect("written");
     for bytes in files {
-        sending
+        send_stream
             .write_all(&(bytes.len() as u64).to_le_bytes())
             .await
             .ok();
-        sending.write_all(bytes).await.ok();
+        send_stream.write_all(bytes).await.ok();
     }
-    sending.finish().ok();
+    send_stream.finish().ok();
     let mut answer = [0];
-    receiving.read_exact(&mut answer).await.ok()?;
+    recv_stream.read_exact(&mut answer).await.ok()?;
     Some(answer[0])
 }

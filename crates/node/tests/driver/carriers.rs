@@ -1,4 +1,5 @@
-//! Tests of large transfers through a firewall that blocks, cuts or corrupts one kind of stream.
+//! Tests large transfers through a simulated firewall that blocks UDP, or cuts or corrupts TCP
+//! streams.
 //!
 //! The received bytes must always equal the sent bytes. The firewall's counters show which
 //! transport carried them. Both ends see the firewall at `NEARBY_HOST`, so their choice of the
@@ -113,7 +114,8 @@ async fn uploads_over_tcp_need_the_right_role_and_contents() {
     }
 }
 
-/// A revocation closes the link, so it ends the link's TCP streams too.
+/// Revoking a certificate closes the QUIC link, which must also close the TCP streams that belong
+/// to it.
 #[tokio::test]
 async fn a_tcp_stream_ends_with_its_link() {
     let world = World::new();
@@ -131,25 +133,26 @@ async fn a_tcp_stream_ends_with_its_link() {
 
 async fn check_route(route: Route) {
     let mut rng = Rng::new(route as u64);
-    let at = 20_000 + rng.below(4_000_000) as usize;
+    let offset = 20_000 + rng.below(4_000_000) as usize;
     for rule in [
         Rule::Open,
         Rule::NoUdp,
         Rule::CutTcp(1),
-        Rule::CutTcp(at),
-        Rule::CorruptTcp(at),
+        Rule::CutTcp(offset),
+        Rule::CorruptTcp(offset),
     ] {
         let contents = pattern(1, (4 << 20) + rng.below(100_000) as usize);
         let expected = match rule {
-            Rule::CutTcp(at) | Rule::CorruptTcp(at) => at,
+            Rule::CutTcp(offset) | Rule::CorruptTcp(offset) => offset,
             _ => contents.len(),
         };
-        let over_tcp = transfer(route, rule, &contents).await;
-        assert!(over_tcp >= expected, "{rule:?}: {over_tcp} bytes over TCP");
+        let tcp_bytes = transfer(route, rule, &contents).await;
+        assert!(tcp_bytes >= expected, "{rule:?}: {tcp_bytes} bytes over TCP");
     }
 }
 
-/// Transfers and compares a file. Returns the number of bytes that plain TLS streams have carried.
+/// Transfers a file and checks its contents. Returns the number of bytes that went over TCP file
+/// streams.
 async fn transfer(route: Route, rule: Rule, contents: &[u8]) -> usize {
     let world = World::new();
     let mut master = world.master();
@@ -250,10 +253,10 @@ impl Firewall {
         let count = Arc::clone(&stream_bytes);
         tcp.spawn("firewall", async move {
             let mut connections = Tasks::new();
-            while let Ok((near, _)) = listener.accept().await {
+            while let Ok((client, _)) = listener.accept().await {
                 let count = Arc::clone(&count);
                 connections.spawn("connection", async move {
-                    relay(near, target, rule, &count).await.ok();
+                    relay(client, target, rule, &count).await.ok();
                 });
             }
         });
@@ -267,27 +270,28 @@ impl Firewall {
 }
 
 async fn relay(
-    mut near: TcpStream,
+    mut client: TcpStream,
     target: SocketAddr,
     rule: Rule,
     count: &AtomicUsize,
 ) -> std::io::Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((NEARBY_HOST, 0).into())?;
-    let (mut far, mut hello) = (socket.connect(target).await?, [0; 1024]);
-    far.set_nodelay(true)?;
-    near.set_nodelay(true)?;
-    near.peek(&mut hello).await?;
-    // The first TLS message names the protocol in plain text. Tunnels pass unchanged.
+    let (mut server, mut hello) = (socket.connect(target).await?, [0; 1024]);
+    server.set_nodelay(true)?;
+    client.set_nodelay(true)?;
+    client.peek(&mut hello).await?;
+    // Apply the rule only to file streams, which the TLS hello names in plain text. Connections
+    // that tunnel QUIC pass unchanged.
     if !String::from_utf8_lossy(&hello).contains("muster-stream") {
-        return tokio::io::copy_bidirectional(&mut near, &mut far)
+        return tokio::io::copy_bidirectional(&mut client, &mut server)
             .await
             .map(drop);
     }
-    let (near, far) = (near.split(), far.split());
+    let (client, server) = (client.split(), server.split());
     tokio::select! {
-        end = pass(near.0, far.1, rule, count) => end,
-        end = pass(far.0, near.1, rule, count) => end,
+        end = pass(client.0, server.1, rule, count) => end,
+        end = pass(server.0, client.1, rule, count) => end,
     }
 }
 
@@ -297,13 +301,13 @@ async fn pass(
     rule: Rule,
     count: &AtomicUsize,
 ) -> std::io::Result<()> {
-    let (mut buffer, mut passed) = (vec![0; 64 << 10], 0);
+    let (mut buffer, mut forwarded_bytes) = (vec![0; 64 << 10], 0);
     while let length @ 1.. = from.read(&mut buffer).await? {
         count.fetch_add(length, Relaxed);
-        passed += length;
+        forwarded_bytes += length;
         match rule {
-            Rule::CutTcp(at) if passed > at => break,
-            Rule::CorruptTcp(at) if passed > at => buffer[length / 2] ^= 1,
+            Rule::CutTcp(offset) if forwarded_bytes > offset => break,
+            Rule::CorruptTcp(offset) if forwarded_bytes > offset => buffer[length / 2] ^= 1,
             Rule::SmallTcpPackets if length > 8_000 => std::future::pending().await,
             _ => {}
         }

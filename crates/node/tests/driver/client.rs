@@ -1,4 +1,7 @@
-//! Tests of a user's command while its master restarts.
+//! Tests the `Client` that user commands use, including across master restarts.
+//!
+//! The master runs the scripted state machine from `toy`: the `hears` methods wait for its inputs,
+//! and `sends` makes it send a frame.
 
 use std::fs;
 use std::time::Duration;
@@ -24,41 +27,41 @@ async fn a_submit_is_cut_into_frames_and_its_tasks_stay_in_order() {
     let mut master = world.master();
     let client = connect(&world, &master).await;
     let (link, ..) = master.hears_up().await;
-    let alike = template();
+    let shared_template = template();
     let tasks: Vec<TaskBody> = (0..BATCH_MAX + 1).map(task).collect();
     let serve = async {
-        let mut taken = Vec::new();
+        let mut received = Vec::new();
         for sequence in 1..=2 {
             let submit = hear_submit(&mut master, link).await;
             assert_eq!(submit.sequence, sequence);
-            let first = TaskId(1 + taken.len() as u64);
+            let first = TaskId(1 + received.len() as u64);
             let count = submit.tasks.len() as u32;
-            taken.extend(submit.tasks);
+            received.extend(submit.tasks);
             answer(&master, link, sequence, Ok((first, count))).await;
         }
-        taken
+        received
     };
-    let (ranges, taken) = tokio::join!(client.submit(&alike, tasks.clone()), serve);
+    let (ranges, received) = tokio::join!(client.submit(&shared_template, tasks.clone()), serve);
     assert_eq!(
         ranges.expect("taken"),
         [(TaskId(1), TaskId(BATCH_MAX as u64 + 1))]
     );
-    assert_eq!(taken, tasks);
+    assert_eq!(received, tasks);
 
     let serve = async {
         let submit = hear_submit(&mut master, link).await;
         answer(&master, link, submit.sequence, Err(SubmitRefusal::NoSpace)).await;
     };
-    let (refused, ()) = tokio::join!(client.submit(&alike, vec![task(1)]), serve);
+    let (result, ()) = tokio::join!(client.submit(&shared_template, vec![task(1)]), serve);
     assert!(matches!(
-        refused,
+        result,
         Err(ClientError::SubmitRefused(SubmitRefusal::NoSpace))
     ));
 
-    let mut fat = template();
-    fat.environment = vec![("X".into(), "x".repeat(muster_proto::limits::TASK_BYTES_MAX))];
-    let refused = client.submit(&fat, vec![task(1)]).await;
-    assert!(matches!(refused, Err(ClientError::TooLarge { .. })));
+    let mut oversized_template = template();
+    oversized_template.environment = vec![("X".into(), "x".repeat(muster_proto::limits::TASK_BYTES_MAX))];
+    let result = client.submit(&oversized_template, vec![task(1)]).await;
+    assert!(matches!(result, Err(ClientError::TooLarge { .. })));
 }
 
 #[tokio::test]
@@ -67,7 +70,7 @@ async fn interrupted_submit_is_resent_with_the_same_sequence() {
     let mut master = world.master();
     let client = connect(&world, &master).await;
     let (link, ..) = master.hears_up().await;
-    let alike = template();
+    let shared_template = template();
     let crash = async {
         let first = hear_submit(&mut master, link).await;
         let mut master = restart(&world, master).await;
@@ -77,7 +80,7 @@ async fn interrupted_submit_is_resent_with_the_same_sequence() {
         answer(&master, link, second.sequence, Ok((TaskId(5), 1))).await;
         master
     };
-    let (ranges, _master) = tokio::join!(client.submit(&alike, vec![task(1)]), crash);
+    let (ranges, _master) = tokio::join!(client.submit(&shared_template, vec![task(1)]), crash);
     assert_eq!(ranges.expect("taken"), [(TaskId(5), TaskId(5))]);
 }
 
@@ -88,10 +91,10 @@ async fn an_outcome_is_handed_over_once_however_often_the_master_restarts() {
     let client = connect(&world, &master).await;
     let (link, ..) = master.hears_up().await;
     let all = vec![(TaskId(1), TaskId(3))];
-    let mut watching = client.watch(all.clone()).await.expect("a watch");
+    let mut outcome_stream = client.watch(all.clone()).await.expect("a watch");
     hear_watch(&mut master, link, &all).await;
     send_outcomes(&master, link, &[1, 2], 1).await;
-    assert_eq!(next(&mut watching).await, ([1, 2].to_vec(), 1));
+    assert_eq!(next(&mut outcome_stream).await, ([1, 2].to_vec(), 1));
     client.mark_delivered(&[TaskId(1)]).await.expect("said");
     assert_eq!(hear_delivered(&mut master, link).await, [TaskId(1)]);
 
@@ -100,7 +103,7 @@ async fn an_outcome_is_handed_over_once_however_often_the_master_restarts() {
     let (link, ..) = master.hears_up().await;
     hear_watch(&mut master, link, &all).await;
     send_outcomes(&master, link, &[1, 2, 3], 0).await;
-    assert_eq!(next(&mut watching).await, ([3].to_vec(), 0));
+    assert_eq!(next(&mut outcome_stream).await, ([3].to_vec(), 0));
     assert_eq!(
         hear_delivered(&mut master, link).await,
         [TaskId(1)],
@@ -110,7 +113,7 @@ async fn an_outcome_is_handed_over_once_however_often_the_master_restarts() {
     let replaced = client.watch(vec![]).await.expect("a watch");
     hear_watch(&mut master, link, &[]).await;
     assert!(
-        matches!(watching.next().await, Ok(None)),
+        matches!(outcome_stream.next().await, Ok(None)),
         "another watch took its place"
     );
     drop(replaced);
@@ -195,11 +198,11 @@ async fn files_go_up_and_come_back_under_their_names() {
     let changed = dir.join("changed");
     fs::write(&changed, "what it is now").expect("written");
     let wrong = [(digest_of(b"what it was then"), changed.clone())];
-    let refused = client.put_files(&wrong).await;
-    assert!(matches!(refused, Err(ClientError::InputChanged { path }) if path == changed));
+    let result = client.put_files(&wrong).await;
+    assert!(matches!(result, Err(ClientError::InputChanged { path }) if path == changed));
     assert_eq!(master.store.contains(wrong[0].0), None);
 
-    // The results come from a master that was restarted meanwhile.
+    // Restart the master first, so that the download has to reconnect.
     let _master = restart(&world, master).await;
     client.get_files(&dir, &targets).await.expect("brought");
     for (target, bytes) in targets.iter().zip(&outputs) {
@@ -218,8 +221,8 @@ async fn files_go_up_and_come_back_under_their_names() {
         },
         executable: false,
     };
-    let refused = client.get_files(&dir, &[absent]).await;
-    assert!(matches!(refused, Err(ClientError::ContentMissing { .. })));
+    let result = client.get_files(&dir, &[absent]).await;
+    assert!(matches!(result, Err(ClientError::ContentMissing { .. })));
     assert!(!dir.join("absent").exists());
 }
 
@@ -231,14 +234,14 @@ async fn a_peer_that_is_no_master_is_refused_at_once() {
         ..Plan::default()
     };
     let foreman = world.node(Role::Foreman, "f", plan);
-    let refused = Client::connect(master_at(&world, &foreman)).await;
-    let Err(ClientError::Unreachable { source, .. }) = refused else {
-        panic!("{refused:?}");
+    let result = Client::connect(master_at(&world, &foreman)).await;
+    let Err(ClientError::Unreachable { source, .. }) = result else {
+        panic!("{result:?}");
     };
     assert!(matches!(*source, DialError::Denied { .. }), "{source}");
 }
 
-/// A file in the master's store, to be downloaded under a new name.
+/// Stores `bytes` at the master, and returns a download target for them.
 fn target(master: &Node, n: usize, bytes: &[u8]) -> DownloadTarget {
     let digest = hold(&master.store, bytes);
     DownloadTarget {
@@ -324,9 +327,9 @@ async fn send_outcomes(master: &Node, link: LinkId, tasks: &[u64], open: u64) {
     master.sends(link, Outcomes { outcomes, open }.into()).await;
 }
 
-/// Returns the tasks of the next outcomes, and how many are open.
-async fn next(watching: &mut OutcomeStream) -> (Vec<u64>, u64) {
-    let outcomes = watching
+/// Returns the task ids in the next batch of outcomes, and the number of unfinished tasks.
+async fn next(outcome_stream: &mut OutcomeStream) -> (Vec<u64>, u64) {
+    let outcomes = outcome_stream
         .next()
         .await
         .expect("a master")

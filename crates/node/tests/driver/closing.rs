@@ -1,4 +1,8 @@
-//! A closing link delivers its queued frames to a slow peer, and gives up on a peer that is stuck.
+//! Tests that a closing link delivers its queued frames to a slow peer, but gives up on a peer that
+//! is stuck.
+//!
+//! The helpers come from `toy`: `down(n)` is a small numbered frame, `heavy()` is a 1 MB frame, and
+//! `hears_down` waits until the state machine sees the link close.
 
 use std::time::Duration;
 
@@ -11,9 +15,10 @@ use tokio::time::{sleep, timeout};
 
 use super::toy::{Node, Raw, World, down, heavy};
 
-/// Three frames of 1 MB are more than QUIC buffers, and take three seconds through the proxy.
+/// Number of 1 MB frames to queue. Three exceed QUIC's buffers, and take three seconds through the
+/// proxy.
 const FRAMES: usize = 3;
-/// Longer than all the fixed waits of a closing link.
+/// Length of the simulated outage, which exceeds every fixed timeout in closing a link.
 const PAUSE: Duration = Duration::from_secs(2);
 
 #[tokio::test]
@@ -107,7 +112,8 @@ impl SlowPair {
         }
     }
 
-    /// Returns when the master has queued the frames, which the arrival of a small first frame shows.
+    /// Makes the master queue the large frames. Waits for a small marker frame from the same batch,
+    /// which proves that they are queued.
     async fn queue_frames(&mut self) {
         let frames = [down(0)].into_iter().chain(vec![heavy(); FRAMES]);
         let (link, gate) = (self.link, Gate::Now);

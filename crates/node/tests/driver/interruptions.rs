@@ -1,8 +1,8 @@
-//! X3: an interrupted transfer continues where it stopped.
+//! Tests that an interrupted transfer resumes where it stopped (guarantee X3).
 //!
-//! A relay passes the receiver's requests to a real sender, and stops the replies after an exact
-//! number of bytes. It counts the bytes of streams instead of packets, so the counts do not include
-//! the packets that a busy host drops and QUIC sends again.
+//! A relay passes the receiver's requests to a real sender, and cuts off the replies after an exact
+//! number of bytes. It counts stream bytes instead of packets, so QUIC retransmissions on a busy
+//! host do not affect the counts.
 
 use std::fs;
 use std::process::Command;
@@ -23,7 +23,8 @@ use super::parts::{ask, ends};
 use super::toy::{Node, Plan, Raw, World, anywhere, hold, pattern};
 
 const FILE_BYTES: u64 = 32 << 20;
-/// The file with the hashes that prove its groups, which add 0.4 %.
+/// Size of the file on the wire. It is sent in groups (chunks) with hashes that verify each group,
+/// which add 0.4 %.
 const PROVED_BYTES: u64 = FILE_BYTES + FILE_BYTES / 250;
 
 #[tokio::test]
@@ -60,7 +61,7 @@ async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
         sleep(Duration::from_millis(20)).await;
     }
 
-    // A copy of the store has exactly what SIGKILL would leave.
+    // Simulate a crash by copying the live store, which gives exactly what SIGKILL would leave.
     let mut copy = Command::new("cp");
     copy.arg("-a")
         .arg(&store)
@@ -143,7 +144,8 @@ impl Relay {
             if self.sent_bytes == total {
                 return reply;
             }
-            // Otherwise a cut could also lose the bytes of this reply that are still in flight.
+            // Wait until this reply is received, so that the next cut does not also lose its
+            // in-flight bytes.
             reply.finish().ok();
             reply.stopped().await.ok();
         }

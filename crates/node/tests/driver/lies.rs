@@ -1,5 +1,6 @@
-//! Tests that malicious replies to file requests, and user files that change, cannot affect a
-//! protected tree. `crates/testkit/hostile-cases.md` lists the cases.
+//! Tests that malformed replies to file requests, and user files that change after hashing, never
+//! put wrong contents into a store. Each case also checks that a `ProtectedTree`, a directory of
+//! canary files, is untouched. `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -17,25 +18,26 @@ use quinn::{ReadExactError, RecvStream, SendStream};
 
 use super::toy::{Node, World, digest_of, hold, pattern};
 
-/// A case: its name, the announced bytes, the change to a correct answer, and the result of the fetch.
+/// A test case: its name, the file size, a function that corrupts the correct reply, and the
+/// expected fetch result.
 type Lie = (&'static str, usize, fn(&mut Said), FetchResult);
 
-/// The answer of a hostile peer to a request.
+/// A hostile peer's reply to a file request.
 struct Said {
     length: u64,
     bytes: Vec<u8>,
-    /// A correct answer for other contents.
+    /// The bytes of a valid reply for a different file.
     alien: Vec<u8>,
     end: Tail,
 }
 
-/// The end of a hostile peer's answer.
+/// How a hostile peer ends its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tail {
     Finish,
     /// Reset the stream.
     Reset,
-    /// Send random bytes until the stream is closed.
+    /// Send filler bytes until the stream is closed.
     Endless,
 }
 
@@ -188,28 +190,28 @@ async fn no_wrong_contents_get_into_a_store() {
     let world = World::new();
     let protected = ProtectedTree::create(&world.dir.path().join("protected"));
     let mut master = world.master();
-    // The hostile peer is a child, so that the master fetches.
+    // Connect the hostile peer as a worker, so that the master can fetch from it.
     let control = world.raw(Role::Worker, "liar", &master).await;
     let (to_liar, ..) = master.hears_up().await;
     let bulk = world
         .dial(Role::Worker, "liar", &master, LinkKind::Bulk)
         .await;
     let liar = Liar::new(world.dir.path());
-    for (n, (case, bytes, lie, end)) in LIES.into_iter().enumerate() {
-        // Each case has its own contents, so that none resumes the partial contents of another.
-        let truth = pattern(n + 2, bytes);
-        let wanted = hold(&liar.store, &truth);
-        let wish = || Output::Fetch {
+    for (n, (case, bytes, corrupt, end)) in LIES.into_iter().enumerate() {
+        // Use different contents for each case, so that no case resumes another's partial download.
+        let contents = pattern(n + 2, bytes);
+        let wanted = hold(&liar.store, &contents);
+        let fetch = || Output::Fetch {
             link: to_liar,
             digest: wanted,
             bytes: bytes as u64,
             urgency: Urgency::Staging,
         };
-        master.does(vec![wish()]).await;
-        let heard = hears_end(&mut master, to_liar, wanted, case, end);
-        liar.answer(&bulk, lie, heard).await;
-        let held = master.store.contains(wanted);
-        assert_eq!(held.is_some(), end == FetchResult::Stored, "{case}");
+        master.does(vec![fetch()]).await;
+        let fetch_ended = hears_end(&mut master, to_liar, wanted, case, end);
+        liar.answer(&bulk, corrupt, fetch_ended).await;
+        let stored_size = master.store.contains(wanted);
+        assert_eq!(stored_size.is_some(), end == FetchResult::Stored, "{case}");
         for stored in master.store.list() {
             let digest = stored.expect("an object").digest;
             assert!(
@@ -222,10 +224,10 @@ async fn no_wrong_contents_get_into_a_store() {
             None,
             "{case}: no aliens"
         );
-        // A correct answer is accepted after a wrong one.
-        master.does(vec![wish()]).await;
-        let heard = hears_end(&mut master, to_liar, wanted, case, FetchResult::Stored);
-        liar.answer(&bulk, |_| {}, heard).await;
+        // Check that a correct reply is still accepted afterwards.
+        master.does(vec![fetch()]).await;
+        let fetch_ended = hears_end(&mut master, to_liar, wanted, case, FetchResult::Stored);
+        liar.answer(&bulk, |_| {}, fetch_ended).await;
         assert_eq!(master.store.contains(wanted), Some(bytes as u64), "{case}");
         protected.assert_untouched(case);
     }
@@ -235,7 +237,7 @@ async fn no_wrong_contents_get_into_a_store() {
     assert_listed("bulk", LIES.iter().map(|(case, ..)| *case).chain(puts));
 }
 
-/// A peer that answers every request wrongly.
+/// A peer that corrupts its replies.
 struct Liar {
     store: ContentStore,
 }
@@ -249,25 +251,26 @@ impl Liar {
         Self { store }
     }
 
-    async fn answer(&self, bulk: &Link, lie: fn(&mut Said), heard: impl Future<Output = ()>) {
-        let mut heard = std::pin::pin!(heard);
+    async fn answer(&self, bulk: &Link, corrupt: fn(&mut Said), fetch_ended: impl Future<Output = ()>) {
+        let mut fetch_ended = std::pin::pin!(fetch_ended);
         loop {
-            let (sending, mut receiving) = tokio::select! {
-                () = &mut heard => return,
+            let (send_stream, mut recv_stream) = tokio::select! {
+                () = &mut fetch_ended => return,
                 stream = bulk.accept() => stream.expect("a request"),
             };
-            let said = self.truth(&request(&mut receiving).await);
-            // A peer that detects the error stops reading.
+            let reply = self.truth(&request(&mut recv_stream).await);
+            // Stop sending once the fetch has ended, because the master stops reading when it
+            // detects the error.
             tokio::select! {
-                () = &mut heard => return,
-                () = say(sending, said, lie) => {}
+                () = &mut fetch_ended => return,
+                () = say(send_stream, reply, corrupt) => {}
             }
         }
     }
 
-    /// Returns the correct answer.
+    /// Returns the correct reply to `request`.
     fn truth(&self, request: &BulkRequest) -> Said {
-        let (bytes, alien, length) = match request {
+        let (bytes, other_file, length) = match request {
             BulkRequest::Get(digests) => {
                 let read = |digest| fs::read(self.store.path(digest)).expect("it has them");
                 let bytes = read(digests[0]);
@@ -289,31 +292,31 @@ impl Liar {
         Said {
             length: length as u64,
             bytes,
-            alien,
+            alien: other_file,
             end: Tail::Finish,
         }
     }
 }
 
-async fn say(mut sending: SendStream, mut said: Said, lie: fn(&mut Said)) {
-    lie(&mut said);
-    sending.write_all(&said.length.to_le_bytes()).await.ok();
-    sending.write_all(&said.bytes).await.ok();
-    match said.end {
-        Tail::Finish => sending.finish().ok(),
-        Tail::Reset => sending.reset(7_u32.into()).ok(),
+async fn say(mut send_stream: SendStream, mut reply: Said, corrupt: fn(&mut Said)) {
+    corrupt(&mut reply);
+    send_stream.write_all(&reply.length.to_le_bytes()).await.ok();
+    send_stream.write_all(&reply.bytes).await.ok();
+    match reply.end {
+        Tail::Finish => send_stream.finish().ok(),
+        Tail::Reset => send_stream.reset(7_u32.into()).ok(),
         Tail::Endless => {
-            while sending.write_all(&[0xa5; 10_000]).await.is_ok() {}
+            while send_stream.write_all(&[0xa5; 10_000]).await.is_ok() {}
             None
         }
     };
 }
 
-async fn request(receiving: &mut RecvStream) -> BulkRequest {
+async fn request(recv_stream: &mut RecvStream) -> BulkRequest {
     let mut length = [0; 4];
-    receiving.read_exact(&mut length).await.expect("a length");
+    recv_stream.read_exact(&mut length).await.expect("a length");
     let mut request = vec![0; u32::from_le_bytes(length) as usize];
-    receiving.read_exact(&mut request).await.expect("a request");
+    recv_stream.read_exact(&mut request).await.expect("a request");
     BulkRequest::decode(&request).expect("well formed")
 }
 
@@ -325,49 +328,50 @@ fn ranges(groups: &[Groups]) -> Vec<std::ops::Range<u64>> {
     groups.iter().map(range).collect()
 }
 
-async fn hears_end(node: &mut Node, from: LinkId, wanted: Digest, case: &str, how: FetchResult) {
+async fn hears_end(node: &mut Node, from: LinkId, wanted: Digest, case: &str, expected: FetchResult) {
     loop {
         match node.hears().await {
             Input::Arriving { .. } => {}
             Input::Fetched { link, digest, end } if link == from && digest == wanted => {
-                return assert_eq!(end, how, "{case}");
+                return assert_eq!(end, expected, "{case}");
             }
             other => panic!("{case}: no end of a fetch but {other:?}"),
         }
     }
 }
 
-/// Invalid uploads of users. Each costs a stream, and nothing is stored.
+/// Sends invalid uploads as a user, and checks that each is refused and stores nothing. Returns the
+/// case names.
 async fn put_lies(world: &World, master: &Node) -> Vec<&'static str> {
     let user = world.dial(Role::User, "u", master, LinkKind::Bulk).await;
-    let truth = pattern(100, SMALL);
-    let digest = digest_of(&truth);
+    let contents = pattern(100, SMALL);
+    let digest = digest_of(&contents);
     let length = (SMALL as u64).to_le_bytes();
     let wrong = pattern(101, SMALL);
     let cases = [
         (
             "bulk/put-length-of-2-to-63",
-            put_of(digest, &[&(1_u64 << 63).to_le_bytes(), &truth]),
+            put_of(digest, &[&(1_u64 << 63).to_le_bytes(), &contents]),
         ),
         (
             "bulk/put-length-of-absent",
-            put_of(digest, &[&ABSENT.to_le_bytes(), &truth]),
+            put_of(digest, &[&ABSENT.to_le_bytes(), &contents]),
         ),
         ("bulk/put-wrong-bytes", put_of(digest, &[&length, &wrong])),
         (
             "bulk/put-fewer-bytes",
-            put_of(digest, &[&length, &truth[..SMALL - 1]]),
+            put_of(digest, &[&length, &contents[..SMALL - 1]]),
         ),
         (
             "bulk/put-more-bytes",
-            put_of(digest, &[&(SMALL as u64 - 1).to_le_bytes(), &truth]),
+            put_of(digest, &[&(SMALL as u64 - 1).to_le_bytes(), &contents]),
         ),
     ];
     for (case, bytes) in &cases {
-        let (mut sending, mut receiving) = user.open().await.expect("a stream");
-        sending.write_all(bytes).await.ok();
-        sending.finish().ok();
-        let refused = receiving.read_exact(&mut [0]).await;
+        let (mut send_stream, mut recv_stream) = user.open().await.expect("a stream");
+        send_stream.write_all(bytes).await.ok();
+        send_stream.finish().ok();
+        let refused = recv_stream.read_exact(&mut [0]).await;
         let is_refused = matches!(refused, Err(ReadExactError::ReadError(_)));
         assert!(is_refused, "{case}: {refused:?}");
         assert_eq!(master.store.contains(digest), None, "{case}");
@@ -379,15 +383,15 @@ fn put_of(digest: Digest, parts: &[&[u8]]) -> Vec<u8> {
     [BulkRequest::Put(vec![digest]).encode(), parts.concat()].concat()
 }
 
-/// A case: its name, and the change to a user's file after it was hashed.
+/// A test case: its name, and a function that replaces the user's file after it was hashed.
 type Turn = (&'static str, fn(&Path, &Path));
 
 #[tokio::test]
 async fn a_file_that_changed_after_it_was_hashed_is_not_sent() {
-    let turns: [Turn; 7] = [
+    let cases: [Turn; 7] = [
         ("send/pipe", |path, _| {
-            let made = Command::new("mkfifo").arg(path).status();
-            assert!(made.expect("mkfifo").success());
+            let status = Command::new("mkfifo").arg(path).status();
+            assert!(status.expect("mkfifo").success());
         }),
         ("send/device", |path, _| {
             symlink("/dev/zero", path).expect("a link")
@@ -425,12 +429,12 @@ async fn a_file_that_changed_after_it_was_hashed_is_not_sent() {
     master.hears_up().await;
     let path = world.dir.path().join("input");
     let digest = digest_of(&pattern(1, SMALL));
-    for (case, turn) in turns {
-        turn(&path, protected.path());
+    for (case, replace_file) in cases {
+        replace_file(&path, protected.path());
         let refused = client.put_files(&[(digest, path.clone())]).await;
-        let is_told =
+        let is_reported =
             matches!(&refused, Err(ClientError::InputChanged { path: told }) if *told == path);
-        assert!(is_told, "{case}: {refused:?}");
+        assert!(is_reported, "{case}: {refused:?}");
         assert_eq!(master.store.contains(digest), None, "{case}");
         protected.assert_untouched(case);
         match fs::remove_dir(&path) {
@@ -441,5 +445,5 @@ async fn a_file_that_changed_after_it_was_hashed_is_not_sent() {
     fs::write(&path, pattern(1, SMALL)).expect("a file");
     client.put_files(&[(digest, path)]).await.expect("sent");
     assert_eq!(master.store.contains(digest), Some(SMALL as u64));
-    assert_listed("send", turns.map(|(case, _)| case));
+    assert_listed("send", cases.map(|(case, _)| case));
 }

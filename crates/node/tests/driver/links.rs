@@ -1,4 +1,9 @@
-//! Tests of links: the hello exchange, frames, effects that wait for a record, and bad peers.
+//! Tests the driver's links: the handshake, frame delivery, frames that wait for the journal, and
+//! misbehaving peers.
+//!
+//! The nodes run the scripted state machine from `toy`: `does` and `sends` make it emit outputs,
+//! and the `hears` methods wait for its inputs. `up(n)` and `down(n)` are numbered frames from a
+//! child and from a parent.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
@@ -21,10 +26,10 @@ async fn frames_go_both_ways_between_link_up_and_link_down() {
     let world = World::new();
     let mut master = world.master();
     let mut worker = world.worker("w", &master);
-    let (to_worker, peer, side) = master.hears_up().await;
-    assert_eq!((&peer, side), (&worker.peer, Relation::Child));
-    let (to_master, peer, side) = worker.hears_up().await;
-    assert_eq!((&peer, side), (&master.peer, Relation::Parent));
+    let (to_worker, peer, relation) = master.hears_up().await;
+    assert_eq!((&peer, relation), (&worker.peer, Relation::Child));
+    let (to_master, peer, relation) = worker.hears_up().await;
+    assert_eq!((&peer, relation), (&master.peer, Relation::Parent));
 
     for n in 0..1_000 {
         master.sends(to_worker, down(n)).await;
@@ -48,7 +53,7 @@ async fn frames_go_both_ways_between_link_up_and_link_down() {
 #[tokio::test]
 async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
     let world = World::new();
-    let (mut master, permit, wrote) = stalled(&world);
+    let (mut master, commit_results, committed) = stalled(&world);
     let mut worker = world.worker("w", &master);
     let (to_worker, ..) = master.hears_up().await;
     let (to_master, ..) = worker.hears_up().await;
@@ -68,7 +73,7 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
         .await;
     assert_eq!(worker.hears_frame(to_master).await, down(0));
     // The disk fails and the commit is tried again. Nothing may be sent before it succeeds.
-    permit
+    commit_results
         .send(Err("the disk is full".to_owned()))
         .expect("a journal");
     master.sends(to_worker, down(9)).await;
@@ -78,35 +83,35 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
         "others are not held up"
     );
     while notes(&master, &mut worker, to_worker, to_master).await == 0 {}
-    permit.send(Ok(())).expect("a journal");
+    commit_results.send(Ok(())).expect("a journal");
     assert_eq!(worker.hears_frame(to_master).await, down(1));
     assert_eq!(worker.hears_frame(to_master).await, down(2));
     assert_eq!(
-        wrote.recv(),
+        committed.recv(),
         Ok(vec![7, 8]),
         "once, though the disk was asked twice"
     );
     master.stop().await;
 }
 
-/// M6: no submit succeeds while nothing can be written. A submit that was accepted before is not refused when it is
-/// repeated.
+/// No new submission succeeds while the journal cannot be written (guarantee M6). A submission that
+/// was accepted earlier is not refused when it is resent.
 #[tokio::test]
 async fn a_submit_is_refused_at_once_while_the_disk_refuses() {
     let world = World::new();
-    let (mut master, permit, _wrote) = stalled(&world);
+    let (mut master, commit_results, _committed) = stalled(&world);
     let mut worker = world.worker("w", &master);
     let (to_worker, ..) = master.hears_up().await;
     let (to_master, ..) = worker.hears_up().await;
     let mut user = world.raw(Role::User, "u", &master).await;
     let (to_user, ..) = master.hears_up().await;
-    // The submit is recorded, and then the disk is full.
+    // Accept two submissions, and then make the disk fail.
     user.sends(&encoded(&submit(1))).await;
     assert_eq!(master.hears_frame(to_user).await, submit(1));
     master.does(vec![Output::Record(Fact(7))]).await;
     user.sends(&encoded(&submit(2))).await;
     assert_eq!(master.hears_frame(to_user).await, submit(2));
-    permit
+    commit_results
         .send(Err("the disk is full".to_owned()))
         .expect("a journal");
     while notes(&master, &mut worker, to_worker, to_master).await == 0 {}
@@ -122,7 +127,7 @@ async fn a_submit_is_refused_at_once_while_the_disk_refuses() {
         submit(2),
         "the state machine has it, and may not deny it"
     );
-    permit.send(Ok(())).expect("a journal");
+    commit_results.send(Ok(())).expect("a journal");
     while notes(&master, &mut worker, to_worker, to_master).await > 0 {}
     user.sends(&encoded(&submit(3))).await;
     assert_eq!(master.hears_frame(to_user).await, submit(3));
@@ -176,12 +181,12 @@ async fn commands_of_one_user_have_links_of_their_own() {
     let world = World::new();
     let mut master = world.master();
     let mut first = world.raw(Role::User, "u", &master).await;
-    let (one, _, side) = master.hears_up().await;
-    assert_eq!(side, Relation::User);
+    let (first_link, _, relation) = master.hears_up().await;
+    assert_eq!(relation, Relation::User);
     let _second = world.raw(Role::User, "u", &master).await;
-    let (two, ..) = master.hears_up().await;
-    assert_ne!(one, two);
-    master.sends(one, down(1)).await;
+    let (second_link, ..) = master.hears_up().await;
+    assert_ne!(first_link, second_link);
+    master.sends(first_link, down(1)).await;
     assert_eq!(first.frame().await, down(1));
 }
 
@@ -222,9 +227,9 @@ async fn a_peer_that_violates_the_protocol_is_closed_and_others_are_not() {
     long[..4].copy_from_slice(&u32::MAX.to_le_bytes());
     let mut unknown = encoded(&up(1));
     unknown[4..6].copy_from_slice(&999_u16.to_le_bytes());
-    let mut left_over = encoded(&up(1));
-    left_over.push(0);
-    left_over[0] += 1;
+    let mut trailing_byte = encoded(&up(1));
+    trailing_byte.push(0);
+    trailing_byte[0] += 1;
     let hello = Hello {
         oldest: 1,
         newest: 1,
@@ -233,7 +238,7 @@ async fn a_peer_that_violates_the_protocol_is_closed_and_others_are_not() {
     let cases = [
         ("long", long),
         ("unknown", unknown),
-        ("left-over", left_over),
+        ("left-over", trailing_byte),
         ("not-allowed", encoded(&down(1))),
         ("greets-twice", encoded(&hello.into())),
     ];
@@ -296,7 +301,8 @@ async fn a_peer_that_does_not_read_is_closed_and_others_are_not() {
             assert_eq!(good.frame().await, down(n));
         }
     };
-    // The reason is read when it arrives, because quinn replaces it if a stateless reset follows.
+    // Wait for the close reason during the flood, because quinn overwrites it if a stateless reset
+    // follows.
     let (reason, ()) = tokio::join!(slow.link.closed(), flood);
     assert_eq!(reason, CloseReason::Closed(CloseCode::Slow));
     master.hears_down(slow_link).await;
@@ -355,15 +361,16 @@ async fn a_fetch_from_a_link_that_is_gone_ends() {
         }])
         .await;
     raw.link.close(CloseCode::Done);
-    let heard = master.hears().await;
+    let input = master.hears().await;
     assert!(
-        matches!(heard, Input::Fetched { digest: ended, .. } if ended == digest),
-        "{heard:?}"
+        matches!(input, Input::Fetched { digest: ended, .. } if ended == digest),
+        "{input:?}"
     );
     master.hears_down(link).await;
 }
 
-/// Returns the number of notes in a status that `master` sends to `worker`.
+/// Returns the number of warnings (notes) in the master's status, which is non-zero while its
+/// journal is failing.
 async fn notes(master: &Node, worker: &mut Node, down: LinkId, up: LinkId) -> usize {
     master.sends(down, StatusReply::default().into()).await;
     match worker.hears_frame(up).await {
@@ -372,10 +379,11 @@ async fn notes(master: &Node, worker: &mut Node, down: LinkId, up: LinkId) -> us
     }
 }
 
-/// A master whose commits a test controls, the handle that controls them, and what was written.
+/// Starts a master whose journal commits block. Also returns a sender that supplies each commit's
+/// result, and a receiver of the committed bytes.
 fn stalled(world: &World) -> (Node, mpsc::Sender<Permit>, mpsc::Receiver<Vec<u8>>) {
-    let (permit, permits) = mpsc::channel();
-    let (written, wrote) = mpsc::channel();
+    let (commit_results, permits) = mpsc::channel();
+    let (written, committed) = mpsc::channel();
     let plan = Plan {
         listens_at: Some(anywhere()),
         log: Some(Box::new(Stalled {
@@ -385,13 +393,12 @@ fn stalled(world: &World) -> (Node, mpsc::Sender<Permit>, mpsc::Receiver<Vec<u8>
         })),
         ..Plan::default()
     };
-    (world.node(Role::Master, "m", plan), permit, wrote)
+    (world.node(Role::Master, "m", plan), commit_results, committed)
 }
 
-/// The result of one commit.
 type Permit = Result<(), String>;
 
-/// A journal that blocks each commit until the test gives its result.
+/// A journal that blocks each commit until the test supplies its result.
 struct Stalled {
     batch: Vec<u8>,
     permits: mpsc::Receiver<Permit>,
@@ -418,7 +425,6 @@ impl JournalBackend for Stalled {
     }
 }
 
-/// Counts warnings.
 struct Counter(Arc<AtomicUsize>);
 
 impl tracing::Subscriber for Counter {

@@ -1,4 +1,8 @@
-//! Tests of large files: disk corruption, and transfers between workers.
+//! Tests large file transfers: corruption on disk, damaged partial downloads, and forwarding a file
+//! while it is still arriving.
+//!
+//! The nodes run the scripted state machine from `toy`, whose `hears` methods wait for its inputs.
+//! `hold` stores a file, `ask` starts a fetch, and `ends` checks the fetch's result.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -12,16 +16,17 @@ use tokio::time::sleep;
 
 use super::toy::{Node, Plan, World, anywhere, hold, pattern};
 
-/// X5: corrupt contents are detected by the receiver, removed by the sender, and reported to its state machine.
+/// The receiver detects a corrupt file. The sender then removes it and reports it to its state
+/// machine (guarantee X5).
 #[tokio::test]
 async fn corrupt_contents_are_found_removed_and_reported() {
-    // The first length uses QUIC, and the second one TCP.
-    for large in [3 << 20, 5 << 20] {
-        check_corrupt_contents(large).await;
+    // The smaller size is sent over QUIC, and the larger over TCP.
+    for large_size in [3 << 20, 5 << 20] {
+        check_corrupt_contents(large_size).await;
     }
 }
 
-async fn check_corrupt_contents(large: usize) {
+async fn check_corrupt_contents(large_size: usize) {
     let world = World::new();
     let mut master = world.master();
     let mut worker = world.worker("w", &master);
@@ -31,28 +36,29 @@ async fn check_corrupt_contents(large: usize) {
     for _ in 0..2 {
         master.hears_up().await;
     }
-    let (fresh, served) = (pattern(3, large), pattern(4, large));
+    let (fresh, served) = (pattern(3, large_size), pattern(4, large_size));
     let small = pattern(5, 900);
     let (fresh, served) = (hold(&master.store, &fresh), hold(&master.store, &served));
     let small = hold(&master.store, &small);
 
-    ask(&other, other_to_master, served, large).await;
+    ask(&other, other_to_master, served, large_size).await;
     ends(&mut other, served, FetchResult::Stored).await;
-    // An interrupted writer or a full disk leaves a store like this.
+    // Delete one file's stored hash tree, as an interrupted writer or a full disk would leave it
+    // missing.
     let name = fresh.to_string();
-    let pairs = master.store.root().join("proofs").join(&name[..1]);
-    fs::remove_file(pairs.join(name)).expect("kept when it was stored");
+    let proofs_dir = master.store.root().join("proofs").join(&name[..1]);
+    fs::remove_file(proofs_dir.join(name)).expect("kept when it was stored");
     for digest in [fresh, served, small] {
         flip(&master.store.path(digest), 600);
     }
-    for (digest, length, how) in [
-        (fresh, large, FetchResult::Absent),
-        (served, large, FetchResult::Failed),
+    for (digest, length, expected) in [
+        (fresh, large_size, FetchResult::Absent),
+        (served, large_size, FetchResult::Failed),
         (small, 900, FetchResult::Absent),
     ] {
         ask(&worker, to_master, digest, length).await;
-        ends(&mut worker, digest, how).await;
-        // Every stream that failed reports it once more.
+        ends(&mut worker, digest, expected).await;
+        // Skip other inputs, because every failed stream reports its file again.
         while !matches!(master.hears().await, Input::Missed { digest: missed } if missed == digest)
         {
         }
@@ -69,10 +75,10 @@ async fn truncated_partial_contents_are_received_again() {
     let bytes = pattern(6, 4 << 20);
     let digest = hold(&master.store, &bytes);
     let dir = world.dir.path().join("worker-w");
-    for spoilt in ["", ".pairs"] {
+    for suffix in ["", ".pairs"] {
         let mut worker = world.worker("w", &master);
         let (link, ..) = worker.hears_up().await;
-        let path = dir.join("partial").join(format!("{digest}{spoilt}"));
+        let path = dir.join("partial").join(format!("{digest}{suffix}"));
         fs::write(&path, b"a part of something").expect("written");
         ask(&worker, link, digest, bytes.len()).await;
         ends(&mut worker, digest, FetchResult::Stored).await;
@@ -81,7 +87,8 @@ async fn truncated_partial_contents_are_received_again() {
     }
 }
 
-/// X6, cut-through: a worker of the site receives the beginning before the foreman has the end.
+/// A worker receives the start of a file before its foreman has the end, and the file crosses the
+/// wide-area link only once (guarantee X6).
 #[tokio::test]
 async fn contents_are_served_while_they_arrive() {
     let world = World::new();
@@ -120,16 +127,16 @@ async fn contents_are_served_while_they_arrive() {
 
     let partial = world.dir.path().join("worker-w/partial");
     let arriving = partial.join(digest.to_string());
-    while fs::metadata(&arriving).map_or(0, |found| found.permissions().mode() & 0o600) == 0 {
+    while fs::metadata(&arriving).map_or(0, |metadata| metadata.permissions().mode() & 0o600) == 0 {
         sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(foreman.store.contains(digest), None, "the site is not done");
     ends(&mut worker, digest, FetchResult::Stored).await;
     ends(&mut foreman, digest, FetchResult::Stored).await;
-    let down = proxy.passed().down;
+    let downstream_bytes = proxy.passed().down;
     assert!(
-        down < bytes.len() as u64 * 102 / 100 + (1 << 20),
-        "one copy crossed to the site: {down}"
+        downstream_bytes < bytes.len() as u64 * 102 / 100 + (1 << 20),
+        "one copy crossed to the site: {downstream_bytes}"
     );
     assert!(worker.store.verify(digest).expect("it is there"));
 }
@@ -149,7 +156,7 @@ pub async fn ask(node: &Node, link: LinkId, digest: Digest, length: usize) {
     node.does(vec![fetch]).await;
 }
 
-/// Returns the next result of a fetch.
+/// Waits for the fetch of `wanted` to finish, and returns its result.
 async fn end(node: &mut Node, wanted: Digest) -> FetchResult {
     loop {
         match node.hears().await {
@@ -160,11 +167,11 @@ async fn end(node: &mut Node, wanted: Digest) -> FetchResult {
     }
 }
 
-pub async fn ends(node: &mut Node, wanted: Digest, how: FetchResult) {
-    assert_eq!(end(node, wanted).await, how);
+pub async fn ends(node: &mut Node, wanted: Digest, expected: FetchResult) {
+    assert_eq!(end(node, wanted).await, expected);
 }
 
-fn flip(path: &PathBuf, at: u64) {
+fn flip(path: &PathBuf, offset: u64) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("ours");
     let file = OpenOptions::new()
         .read(true)
@@ -172,6 +179,6 @@ fn flip(path: &PathBuf, at: u64) {
         .open(path)
         .expect("it is there");
     let mut byte = [0];
-    file.read_exact_at(&mut byte, at).expect("long enough");
-    file.write_all_at(&[byte[0] ^ 1], at).expect("written");
+    file.read_exact_at(&mut byte, offset).expect("long enough");
+    file.write_all_at(&[byte[0] ^ 1], offset).expect("written");
 }

@@ -1,5 +1,5 @@
-//! A scripted state machine: it reports its inputs to the test and returns the outputs that the
-//! test gives it.
+//! Test harness that runs the real driver with a scripted state machine, `Toy`. The machine reports
+//! its inputs to the test, and emits whatever outputs the test gives it.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
@@ -25,12 +25,12 @@ use quinn::{RecvStream, SendStream};
 use tempfile::TempDir;
 use tokio::sync::{mpsc, oneshot};
 
-/// Outputs that the test gives the state machine.
+/// An output that the test makes the state machine emit.
 pub type Deed = Output<Fact, Never>;
-/// Inputs that the state machine reports to the test.
+/// An input that the state machine reports to the test.
 pub type Heard = Input<Vec<Deed>>;
 
-/// A record of one byte.
+/// A one-byte journal record.
 #[derive(Debug)]
 pub struct Fact(pub u8);
 
@@ -58,14 +58,14 @@ impl Machine for Toy {
 
     fn handle(&mut self, _now: Time, input: Heard, out: &mut Vec<Deed>) {
         match input {
-            Input::Local(deeds) => out.extend(deeds),
+            Input::Local(outputs) => out.extend(outputs),
             Input::Drain => self.is_draining = true,
             Input::Announced { .. } | Input::Store(_) => {}
             Input::Frame {
                 link,
                 frame: Frame::DescribeQueue(_),
             } => {
-                // Every toy has the same tasks, as a master has after a restart.
+                // Always give the same answer, so that a restarted node looks like the same master.
                 let frame = Frame::from(QueueInfo {
                     numbering: Numbering::consecutive(MasterId(1), 1 << 20),
                     open: QueueSize::default(),
@@ -78,7 +78,7 @@ impl Machine for Toy {
                     gate: Gate::Now,
                 });
             }
-            heard => drop(self.heard.send(heard)),
+            other => drop(self.heard.send(other)),
         }
     }
 
@@ -89,13 +89,13 @@ impl Machine for Toy {
     fn check(&self) {}
 }
 
-/// A federation and its directories.
+/// A test federation: a certificate authority and a temporary directory for the nodes' stores.
 pub struct World {
     authority: Authority,
     pub dir: TempDir,
 }
 
-/// A process with a [`Toy`] as its state machine.
+/// A running driver with a [`Toy`] as its state machine.
 pub struct Node {
     pub peer: Peer,
     pub address: Option<SocketAddr>,
@@ -107,7 +107,7 @@ pub struct Node {
     _tasks: Tasks,
 }
 
-/// Options of a node.
+/// Options for starting a `Node`.
 #[derive(Default)]
 pub struct Plan {
     pub listens_at: Option<SocketAddr>,
@@ -132,7 +132,7 @@ impl World {
         Arc::new(self.authority.issue(&peer).expect("credentials"))
     }
 
-    /// A master that listens on any port.
+    /// Starts a master on a free loopback port.
     pub fn master(&self) -> Node {
         self.node(
             Role::Master,
@@ -144,7 +144,7 @@ impl World {
         )
     }
 
-    /// A worker whose parent is `parent`.
+    /// Starts a worker that connects to `parent`.
     pub fn worker(&self, name: &str, parent: &Node) -> Node {
         self.node(
             Role::Worker,
@@ -173,8 +173,8 @@ impl World {
             .as_ref()
             .map(|acceptor| acceptor.listener.local_address());
         let store = Arc::new(open_store(&self.dir.path().join(format!("{role}-{name}"))));
-        let (deeds, local) = mpsc::channel(16);
-        let (sender, heard) = mpsc::unbounded_channel();
+        let (outputs, local) = mpsc::channel(16);
+        let (sender, inputs) = mpsc::unbounded_channel();
         let (stop, stopped) = oneshot::channel::<()>();
         let peer = credentials.peer().clone();
         let setup = DriverConfig {
@@ -192,7 +192,7 @@ impl World {
             copies: None,
             effects: (),
             local_inputs: local,
-            // A node stops only on request. At the end of a test its tasks are dropped.
+            // Shut down only on an explicit `stop`. A dropped node just has its tasks aborted.
             shutdown: Box::pin(async {
                 if stopped.await.is_err() {
                     std::future::pending().await
@@ -205,33 +205,33 @@ impl World {
             heard: sender,
             is_draining: false,
         };
-        let (ending, ended) = oneshot::channel();
+        let (ended_sender, ended) = oneshot::channel();
         let mut tasks = Tasks::new();
         tasks.spawn("node", async move {
             let toy = run(toy, setup)
                 .await
                 .expect("a node ends when it is told to");
-            ending.send(toy).ok();
+            ended_sender.send(toy).ok();
         });
         Node {
             peer,
             address,
             store,
-            deeds,
-            heard,
+            deeds: outputs,
+            heard: inputs,
             stop,
             ended,
             _tasks: tasks,
         }
     }
 
-    /// A control connection without a driver at this end, after the hello.
+    /// Opens a control connection to `to` without a driver, and completes the handshake.
     pub async fn raw(&self, role: Role, name: &str, to: &Node) -> Raw {
         self.raw_at(role, name, to.address.expect("it listens"))
             .await
     }
 
-    /// Like `raw`, but dials `address`, for example that of a proxy.
+    /// Like `raw`, but dials `address`, which may be a proxy.
     pub async fn raw_at(&self, role: Role, name: &str, address: SocketAddr) -> Raw {
         let link = self.dial_at(role, name, address, LinkKind::Control).await;
         let (mut sending, receiving) = link.open().await.expect("a stream");
@@ -268,9 +268,9 @@ impl World {
 }
 
 impl Node {
-    /// Makes the state machine return outputs.
-    pub async fn does(&self, deeds: Vec<Deed>) {
-        self.deeds.send(deeds).await.expect("the node runs");
+    /// Makes the state machine emit `outputs`.
+    pub async fn does(&self, outputs: Vec<Deed>) {
+        self.deeds.send(outputs).await.expect("the node runs");
     }
 
     /// Makes the state machine send `frame` at once.
@@ -299,7 +299,7 @@ impl Node {
     /// Expects the end of `link` as the next input.
     pub async fn hears_down(&mut self, link: LinkId) {
         match self.hears().await {
-            Input::LinkDown { link: gone } if gone == link => {}
+            Input::LinkDown { link: closed } if closed == link => {}
             other => panic!("no end of {link} but {other:?}"),
         }
     }
@@ -316,7 +316,8 @@ impl Node {
     pub async fn stop(self) {
         self.stop.send(()).expect("the node runs");
         self.ended.await.expect("the node leaves in order");
-        // QUIC keeps the socket while connections drain, for three of their round trips.
+        // Wait for the port, because QUIC keeps the socket for three round trips while connections
+        // drain.
         while let Some(address) = self.address
             && UdpSocket::bind(address).is_err()
         {
@@ -325,7 +326,7 @@ impl Node {
     }
 }
 
-/// A peer whose bytes the test determines.
+/// A control connection on which the test reads and writes directly.
 pub struct Raw {
     pub link: Link,
     pub sending: SendStream,
@@ -363,7 +364,7 @@ impl Raw {
     }
 }
 
-/// Any port on the loopback address.
+/// Returns a loopback address with a free port.
 pub fn anywhere() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, muster_testkit::reserve_port()).into()
 }
@@ -405,9 +406,9 @@ pub fn open_store(dir: &Path) -> ContentStore {
     ContentStore::open(dir).expect("a store")
 }
 
-/// Test contents, different for each seed and length.
+/// Generates file contents that differ for each seed and length.
 pub fn pattern(seed: usize, length: usize) -> Vec<u8> {
-    (0..length).map(|at| (at / 251 + at + seed) as u8).collect()
+    (0..length).map(|index| (index / 251 + index + seed) as u8).collect()
 }
 
 pub fn digest_of(bytes: &[u8]) -> Digest {

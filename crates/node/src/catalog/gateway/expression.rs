@@ -1,4 +1,4 @@
-//! Filter expressions over records, as the status tools of the Work Queue family send them:
+//! Parses and evaluates the filter expressions that Work Queue's status tools send, for example
 //! `project=="fold" and (type=="wq_master" or port>9000)`.
 
 use std::borrow::Cow;
@@ -38,21 +38,23 @@ impl Expression {
         };
         let parsed = parser.disjunction();
         parsed.filter(|_| parser.rest.is_empty()).ok_or_else(|| {
-            let place = parser.rest.first().unwrap_or(&"the end");
+            let bad_token = parser.rest.first().unwrap_or(&"the end");
             format!(
-                "the filter is not understood at {place}: it compares fields, numbers \
+                "the filter is not understood at {bad_token}: it compares fields, numbers \
                  and strings with ==, !=, <, <=, > or >=, and joins comparisons with \
                  && and ||"
             )
         })
     }
 
-    /// Returns whether the expression is true for `record`. It is not if it needs a field that the record lacks.
+    /// Returns whether the expression is true for `record`. Returns `false` if it needs a field
+    /// that the record lacks.
     pub fn is_true_for(&self, record: &Record) -> bool {
         self.evaluate(record).as_deref() == Some(&Value::Bool(true))
     }
 
-    /// Returns the value, or nothing if a field is missing or an operator does not take values of these types.
+    /// Evaluates the expression. Returns `None` if a field is missing or an operand has the wrong
+    /// type.
     fn evaluate<'a>(&'a self, record: &'a Record) -> Option<Cow<'a, Value>> {
         let is_true = |part: &Expression| part.evaluate(record)?.as_bool();
         let value = match self {
@@ -76,7 +78,8 @@ impl Expression {
     }
 }
 
-/// Compares two numbers or two strings. Other values are equal or not, and have no order.
+/// Compares two values. Only two numbers or two strings can be ordered; other values support just
+/// `==` and `!=`.
 fn compare(left: &Value, comparison: Comparison, right: &Value) -> Option<bool> {
     let order = match (left, right) {
         (Value::Number(left), Value::Number(right)) => left.as_f64().partial_cmp(&right.as_f64()),
@@ -164,7 +167,7 @@ impl Parser<'_> {
     }
 }
 
-/// A string, a name, a number, or an operator.
+/// Regular expression for one token: a string, name, number or operator.
 const TOKEN: &str = r#""(?:[^"\\]|\\.)*"|[A-Za-z_]\w*|-?\d[\w.]*|&&|\|\||[=!<>]=|\S"#;
 
 const COMPARISONS: [(&str, Comparison); 6] = [
@@ -187,9 +190,9 @@ mod tests {
     fn a_filter_is_true_false_or_refused() {
         let record = serde_json::json!({"type": "wq_master", "project": "a \"b\"", "port": 9123, "load": 0.5});
         let record = record.as_object().expect("it is an object");
-        let deep = |levels| "(".repeat(levels) + "true" + &")".repeat(levels);
-        for (text, wanted) in [
-            // What `work_queue_status` of several releases and `vine_status` send.
+        let nest = |levels| "(".repeat(levels) + "true" + &")".repeat(levels);
+        for (text, expected) in [
+            // Filters sent by `vine_status` and by several releases of `work_queue_status`.
             (
                 r#"project!="b" and port>0 and type=="wq_manager" or type=="wq_master""#,
                 Some(true),
@@ -207,7 +210,7 @@ mod tests {
             ),
             ("port > 1e4 or load < -0.5", Some(false)),
             (r#"project<"b""#, Some(true)),
-            // `and` binds closer than `or`.
+            // `and` has higher precedence than `or`.
             ("true or true and false", Some(true)),
             ("(true or true) and false", Some(false)),
             // Values of different types, and fields that are missing.
@@ -217,8 +220,8 @@ mod tests {
             ("owner==1 or true", Some(false)),
             ("true or owner==1", Some(true)),
             ("port", Some(false)),
-            (&deep(NESTING_MAX), Some(true)),
-            (&deep(NESTING_MAX + 1), None),
+            (&nest(NESTING_MAX), Some(true)),
+            (&nest(NESTING_MAX + 1), None),
             ("", None),
             ("port+1==9124", None),
             ("port==", None),
@@ -230,7 +233,7 @@ mod tests {
         ] {
             let expression = Expression::parse(text).ok();
             let found = expression.map(|expression| expression.is_true_for(record));
-            assert_eq!(found, wanted, "{text}");
+            assert_eq!(found, expected, "{text}");
         }
     }
 }

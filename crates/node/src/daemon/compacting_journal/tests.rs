@@ -10,8 +10,8 @@ use crate::driver::journal_writer::JournalWriter;
 
 #[tokio::test]
 async fn m6_a_failed_commit_frees_the_space_of_an_unfinished_compaction() {
-    let temporary = tempfile::tempdir().unwrap();
-    let dir = temporary.path().join("disk");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir.path().join("disk");
     let Some(disk) = SmallDisk::mount_or_skip(dir.clone(), 64) else {
         return;
     };
@@ -49,11 +49,12 @@ async fn m6_a_failed_commit_frees_the_space_of_an_unfinished_compaction() {
 }
 
 const BLOCK_BYTES: usize = 256 << 10;
-/// The compacted copy of these blocks takes more space than the remaining blocks need.
+/// Number of blocks written before the disk fills up. Freeing their compacted copy leaves enough
+/// space for the remaining blocks.
 const OLD_BLOCKS: u8 = 64;
 const ALL_BLOCKS: u8 = OLD_BLOCKS + 24;
 
-/// A large record that repeats its number.
+/// A large record that consists of one repeated byte.
 #[derive(Clone, Debug, PartialEq)]
 struct Block(u8);
 
@@ -83,7 +84,7 @@ impl RecordedState for AllBlocks {
     }
 }
 
-/// A journal that notices the end of its compaction thread only after a commit has failed.
+/// A journal that does not finish its compaction until a commit has failed.
 struct LateCompaction {
     journal: CompactingJournal<AllBlocks>,
     has_commit_failed: bool,

@@ -12,9 +12,9 @@ use muster_proto::logs::task_record::TaskRecord;
 pub(super) struct Index {
     /// Line positions in chunks, keyed by task id divided by `CHUNK_TASKS`.
     ended: BTreeMap<u64, Box<[Line; CHUNK_TASKS]>>,
-    /// Submits: the last task and the time in milliseconds since 1970, by the first task.
+    /// Maps the first task of each submission to its last task and its Unix time in milliseconds.
     submits: BTreeMap<TaskId, (TaskId, u64)>,
-    /// The new numbers of tasks that run again.
+    /// Maps each retried task to its new id.
     retried: BTreeMap<TaskId, TaskId>,
 }
 
@@ -26,13 +26,14 @@ struct Line {
 }
 
 impl Index {
-    /// Adds the line of an ended task. A line beyond 4 GiB, far beyond the log's limit, is not found again.
+    /// Records the position of a finished task's line. Ignores positions beyond 4 GiB, which is far
+    /// above the log's size limit.
     pub(super) fn add_ended(&mut self, task: TaskId, line: &Range<u64>) {
-        let place = (
+        let position = (
             u32::try_from(line.start),
             u32::try_from(line.end - line.start),
         );
-        if let (Ok(start), Ok(bytes)) = place {
+        if let (Ok(start), Ok(bytes)) = position {
             let chunk = self.ended.entry(task.0 / CHUNK_TASKS as u64);
             let chunk = chunk.or_insert_with(|| Box::new([Line::default(); CHUNK_TASKS]));
             chunk[place_in_chunk(task)] = Line { start, bytes };
@@ -48,7 +49,7 @@ impl Index {
         }
     }
 
-    /// Returns the lines of the ended tasks of a range, in the order of their numbers.
+    /// Returns the line positions of the finished tasks in `tasks`, ordered by id.
     pub(super) fn ended(
         &self,
         tasks: RangeInclusive<TaskId>,
@@ -56,7 +57,7 @@ impl Index {
         let chunks = tasks.start().0 / CHUNK_TASKS as u64..=tasks.end().0 / CHUNK_TASKS as u64;
         let lines = self.ended.range(chunks).flat_map(|(number, chunk)| {
             let first = number * CHUNK_TASKS as u64;
-            let tasks = (0..CHUNK_TASKS as u64).map(move |place| TaskId(first + place));
+            let tasks = (0..CHUNK_TASKS as u64).map(move |offset| TaskId(first + offset));
             tasks.zip(chunk.iter())
         });
         lines
@@ -72,13 +73,14 @@ impl Index {
         let Some(at_ms) = at_ms.filter(|_| count > 0) else {
             return;
         };
-        // A program may submit each task by itself.
-        if let Some((_, (end, before))) = self.submits.last_key_value()
+        // Merge consecutive submissions to keep the index small, because a program may submit its
+        // tasks one at a time.
+        if let Some((_, (end, previous))) = self.submits.last_key_value()
             && end.0 + 1 == first.0
-            && at_ms.abs_diff(*before) < MERGED_MS
-            && let Some(mut before) = self.submits.last_entry()
+            && at_ms.abs_diff(*previous) < MERGED_MS
+            && let Some(mut previous) = self.submits.last_entry()
         {
-            before.get_mut().0 = last;
+            previous.get_mut().0 = last;
             return;
         }
         self.submits.insert(first, (last, at_ms));
@@ -86,9 +88,9 @@ impl Index {
 
     pub(super) fn add_retried(&mut self, tasks: &[(TaskId, TaskId)], at_ms: Option<u64>) {
         self.retried.extend(tasks.iter().copied());
-        for (_, new) in tasks {
-            if self.submitted_ms(*new).is_none() {
-                self.add_submit(*new, 1, at_ms);
+        for (_, new_id) in tasks {
+            if self.submitted_ms(*new_id).is_none() {
+                self.add_submit(*new_id, 1, at_ms);
             }
         }
     }
@@ -139,7 +141,7 @@ mod tests {
     fn a_run_does_not_begin_before_its_submit() {
         let mut index = Index::default();
         index.add_submit(TaskId(1), 1, Some(50_000));
-        let kept = |run_ended_ms| {
+        let checked_end_time = |run_ended_ms| {
             let line = format!(
                 r#"{{"task":1,"state":"done","wall":3000000,"run_ended_ms":{run_ended_ms}}}"#
             );
@@ -147,7 +149,7 @@ mod tests {
             index.without_impossible_end_time(record).run_ended_ms
         };
 
-        assert_eq!([kept(53_000), kept(51_000)], [Some(53_000), None]);
+        assert_eq!([checked_end_time(53_000), checked_end_time(51_000)], [Some(53_000), None]);
     }
 
     #[test]
@@ -156,17 +158,17 @@ mod tests {
         for (start, task) in (0..).zip([700, 3, 255, 256, u64::MAX]) {
             index.add_ended(TaskId(task), &(start..start + 1));
         }
-        let found = |tasks: RangeInclusive<u64>| {
+        let lookup = |tasks: RangeInclusive<u64>| {
             let lines = index.ended(TaskId(*tasks.start())..=TaskId(*tasks.end()));
             lines
                 .map(|(task, line)| (task.0, line.start))
                 .collect::<Vec<_>>()
         };
         assert_eq!(
-            found(0..=u64::MAX),
+            lookup(0..=u64::MAX),
             [(3, 1), (255, 2), (256, 3), (700, 0), (u64::MAX, 4)]
         );
-        assert_eq!(found(4..=256), [(255, 2), (256, 3)]);
-        assert_eq!(found(701..=9_999), []);
+        assert_eq!(lookup(4..=256), [(255, 2), (256, 3)]);
+        assert_eq!(lookup(701..=9_999), []);
     }
 }

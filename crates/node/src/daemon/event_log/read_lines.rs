@@ -1,4 +1,4 @@
-//! Reads the event log in parts, for users on other hosts.
+//! Reads the event log in chunks, so that users on other hosts can download it.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek, SeekFrom};
@@ -9,14 +9,15 @@ use muster_proto::wire::{EventLines, LogPosition};
 use super::EventLog;
 
 impl EventLog {
-    /// Returns the lines after `position`, which may refer to an earlier version of the file or to
-    /// the primary's copy.
+    /// Returns the next chunk of lines after `position`. The position may predate a rewrite of the
+    /// file, or come from the former primary's copy. Restarts from the beginning if its line no
+    /// longer exists.
     pub(super) fn read_lines(&self, position: LogPosition) -> io::Result<EventLines> {
-        let found = self.locate(position)?;
+        let start = self.locate(position)?;
         let mut lines = EventLines {
             text: String::new(),
-            end: found.unwrap_or_default(),
-            is_restart: found.is_none(),
+            end: start.unwrap_or_default(),
+            is_restart: start.is_none(),
             is_last: true,
         };
         let mut reader = BufReader::new(File::open(&self.path)?);
@@ -31,7 +32,7 @@ impl EventLog {
                 lines.is_last = false;
                 break;
             }
-            // No line that a master writes is longer than a part.
+            // Skip a line that is larger than a whole chunk. A master never writes one.
             if text.len() <= PART_BYTES_MAX {
                 lines.text.extend([&text, "\n"]);
             }
@@ -41,26 +42,27 @@ impl EventLog {
         Ok(lines)
     }
 
-    /// Returns where the line of a position is now, if the log still has it.
-    fn locate(&self, wanted: LogPosition) -> io::Result<Option<LogPosition>> {
-        if wanted.offset == 0 {
-            return Ok(Some(wanted));
+    /// Finds the line that `position` refers to by its length and hash, and returns its current
+    /// position. Returns `None` if the line was dropped.
+    fn locate(&self, position: LogPosition) -> io::Result<Option<LogPosition>> {
+        if position.offset == 0 {
+            return Ok(Some(position));
         }
-        let mut line = vec![0; PART_BYTES_MAX.min(wanted.line_bytes as usize)];
-        if let Some(start) = wanted.offset.checked_sub(line.len() as u64)
-            && wanted.offset <= self.bytes
+        let mut line = vec![0; PART_BYTES_MAX.min(position.line_bytes as usize)];
+        if let Some(start) = position.offset.checked_sub(line.len() as u64)
+            && position.offset <= self.bytes
             && self.file.read_exact_at(&mut line, start).is_ok()
-            && position_after(start, &line) == wanted
+            && position_after(start, &line) == position
         {
-            return Ok(Some(wanted));
+            return Ok(Some(position));
         }
         let (mut reader, mut offset) = (BufReader::new(File::open(&self.path)?), 0);
         line.clear();
         while reader.read_until(b'\n', &mut line)? > 0 {
-            if line.len() == wanted.line_bytes as usize {
-                let found = position_after(offset, &line);
-                if found.line_hash == wanted.line_hash {
-                    return Ok(Some(found));
+            if line.len() == position.line_bytes as usize {
+                let candidate = position_after(offset, &line);
+                if candidate.line_hash == position.line_hash {
+                    return Ok(Some(candidate));
                 }
             }
             offset += line.len() as u64;
@@ -81,5 +83,5 @@ fn position_after(start: u64, line: &[u8]) -> LogPosition {
     }
 }
 
-/// Bytes of the lines in one answer.
+/// Maximum total size of the lines in one response.
 const PART_BYTES_MAX: usize = 512 << 10;

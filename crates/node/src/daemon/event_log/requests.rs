@@ -20,10 +20,10 @@ use crate::driver::LocalEffects;
 /// A request, and its time in milliseconds since 1970.
 type TimedRequest = (LogRequest, u64);
 
-/// Hands requests to the thread that has the log.
+/// Sends requests to the thread that owns the log.
 ///
-/// An event waits until its record is durable: after a crash the task would otherwise end, and be
-/// logged, a second time. A question waits for the events before it.
+/// An event is held back until its journal record is durable. Otherwise a task could finish again
+/// after a crash and be logged twice. A query waits for all earlier events.
 #[derive(Debug)]
 pub(in crate::daemon) struct EventLogHandle {
     requests: Sender<TimedRequest>,
@@ -33,7 +33,7 @@ pub(in crate::daemon) struct EventLogHandle {
 }
 
 impl EventLogHandle {
-    /// Starts the thread. It ends when the handle is dropped and all is written.
+    /// Starts the thread, which exits once the handle is dropped and everything is written.
     pub(in crate::daemon) fn start(
         log: Option<EventLog>,
         disk: Disk,
@@ -60,14 +60,15 @@ impl LocalEffects<LogRequest> for EventLogHandle {
     fn perform(&mut self, request: LogRequest) {
         if let LogRequest::Answer {
             link,
-            ask,
+            ask: request_id,
             question: LogQuestion::Failures | LogQuestion::History(_),
         } = request
             && self.disk.is_stalled()
         {
-            // Answer at once: status views must show the stall, and can omit these summaries.
+            // Reply `Unavailable` instead of waiting for the stalled disk, because status views
+            // must be able to report the stall and can omit these summaries.
             let frame = InspectReply {
-                ask,
+                ask: request_id,
                 answer: Answer::Unavailable,
             }
             .into();
@@ -93,7 +94,8 @@ impl LocalEffects<LogRequest> for EventLogHandle {
         };
         let count = self.held.iter().take_while(is_due).count();
         for request in self.held.drain(..count) {
-            // `perform` has left room for all held requests.
+            // This cannot overflow, because `perform` holds no more requests than the channel has
+            // capacity for.
             self.requests.try_send(request).ok();
         }
     }
@@ -106,7 +108,7 @@ fn run(
     replies: &Sender<LogReply>,
 ) {
     let mut is_failing = false;
-    // Fails when the master has ended.
+    // Ignore send errors, which mean that the master has stopped.
     let reply = |link, frame: Frame| replies.blocking_send(LogReply { link, frame }).ok();
     while let Some((request, at_ms)) = requests.blocking_recv() {
         let error = match request {
@@ -120,25 +122,25 @@ fn run(
                 open,
                 ended,
             } => {
-                let mut found = log
+                let mut lookup = log
                     .as_ref()
                     .map_or_else(|| Ok(BTreeMap::new()), |log| log.find(first, last));
-                let logged = found.as_mut().map(std::mem::take).unwrap_or_default();
+                let logged = lookup.as_mut().map(std::mem::take).unwrap_or_default();
                 let lines = merge(log.as_ref(), logged, open, ended);
                 let lines = lines.into_iter().map(Sentence::Text).collect();
                 reply(link, ExplainReply { lines }.into());
-                found.err()
+                lookup.err()
             }
             LogRequest::Answer {
                 link,
-                ask,
+                ask: request_id,
                 question,
             } => {
                 let (answer, error) = match answer(log.as_ref(), question) {
                     Ok(answer) => (answer, None),
                     Err(error) => (Answer::Unavailable, Some(error)),
                 };
-                reply(link, InspectReply { ask, answer }.into());
+                reply(link, InspectReply { ask: request_id, answer }.into());
                 error
             }
         };
@@ -177,7 +179,7 @@ fn answer(log: Option<&EventLog>, question: LogQuestion) -> io::Result<Answer> {
 }
 
 impl EventLog {
-    /// Fills in a record from the master's state with the logged submit time and retry id.
+    /// Adds the logged submit time and retry id to a record that comes from the master's state.
     fn complete(&self, record: TaskRecord) -> TaskRecord {
         let retried_as = record.retried_as;
         let record = self.index.complete(record);
@@ -188,9 +190,9 @@ impl EventLog {
     }
 }
 
-/// Merges logged records with the master's records, and returns as many as fit in a frame. An
-/// `ended` record replaces a missing log record, and updates the fields that can change after a
-/// task finishes.
+/// Merges the logged records in `tasks` with the master's `open` and `ended` records, and returns
+/// as many as fit in a frame. An `ended` record is used if the log lacks the task. Otherwise it
+/// only updates the fields that can change after a task finishes.
 fn merge(
     log: Option<&EventLog>,
     mut tasks: BTreeMap<TaskId, TaskRecord>,
@@ -199,9 +201,9 @@ fn merge(
 ) -> Vec<String> {
     for record in ended {
         let (retried_as, has_checkpoints) = (record.retried_as, record.has_checkpoints);
-        let known = tasks.entry(record.task).or_insert(record);
-        known.retried_as = retried_as.or(known.retried_as);
-        known.has_checkpoints = has_checkpoints;
+        let merged = tasks.entry(record.task).or_insert(record);
+        merged.retried_as = retried_as.or(merged.retried_as);
+        merged.has_checkpoints = has_checkpoints;
     }
     tasks.extend(open.into_iter().map(|record| match log {
         Some(log) => (record.task, log.complete(record)),
@@ -210,16 +212,16 @@ fn merge(
     to_lines(tasks.into_values())
 }
 
-/// Returns as many of the first records as fit into a frame, as lines.
+/// Serialises records as JSON lines, stopping when a frame is full.
 pub(super) fn to_lines(records: impl IntoIterator<Item = TaskRecord>) -> Vec<String> {
-    let mut room = BODY_BYTES_MAX;
+    let mut remaining_bytes = BODY_BYTES_MAX;
     let lines = records
         .into_iter()
         .take(LISTED_MAX)
         .map(|record| to_json(&record));
     let lines = lines.take_while(|line| {
-        room = room.saturating_sub(line.len() + 8);
-        room > 0
+        remaining_bytes = remaining_bytes.saturating_sub(line.len() + 8);
+        remaining_bytes > 0
     });
     lines.collect()
 }
@@ -228,5 +230,6 @@ fn to_json(record: &TaskRecord) -> String {
     to_line(record).trim_end().to_owned()
 }
 
-/// Requests that may wait for the disk. The master stops leasing at an eighth of this.
+/// Maximum number of requests waiting for the disk. The master stops leasing tasks when the queue
+/// is one eighth full.
 const QUEUED_MAX: usize = 1 << 18;

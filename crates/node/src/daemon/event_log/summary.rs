@@ -33,8 +33,8 @@ impl Summary {
     /// Returns as many samples ending after `after_ms` as fit into a frame.
     pub fn samples_after(&self, after_ms: u64) -> Vec<LoadSample> {
         let (samples, mut bytes) = (self.history.samples().iter(), 0);
-        let later = samples.skip_while(|sample| sample.at_ms <= after_ms);
-        let fitting = later.take_while(|sample| {
+        let newer_samples = samples.skip_while(|sample| sample.at_ms <= after_ms);
+        let samples_in_frame = newer_samples.take_while(|sample| {
             bytes += 112
                 + sample
                     .run_ms
@@ -43,9 +43,9 @@ impl Summary {
                     .sum::<usize>();
             bytes <= BODY_BYTES_MAX
         });
-        fitting.cloned().collect()
+        samples_in_frame.cloned().collect()
     }
 }
 
-/// Groups in an answer.
+/// Maximum number of failure groups in a response.
 const GROUPS_LISTED_MAX: usize = 20;

@@ -1,6 +1,7 @@
 //! Writes, verifies and restores backups of a running master.
 //!
-//! A backup file consists of `MAGIC`, the items of a snapshot, and a checksum.
+//! A backup file consists of `MAGIC`, a snapshot of the master's state as a sequence of
+//! `CopyItem`s, and a checksum.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -32,19 +33,20 @@ pub struct BackupContents {
     /// The time of the backup in milliseconds since 1970.
     pub at_ms: u64,
     pub epoch: u32,
-    /// The tasks that were submitted.
+    /// Number of submitted tasks.
     pub submitted: u64,
     /// The last task that was submitted.
     pub last_task: Option<TaskId>,
-    /// The tasks without an outcome.
+    /// Number of tasks without an outcome.
     pub open: u64,
-    /// The outcomes that their users have not taken.
+    /// Number of outcomes not yet delivered to their users.
     pub undelivered: u64,
     pub files: u64,
     pub file_bytes: u64,
-    /// The outputs that sites keep, which the backup only names.
+    /// Number of outputs that are stored at sites. The backup refers to them but does not contain
+    /// them.
     pub site_outputs: u64,
-    /// The inputs of open tasks and the files of results that were missing or damaged at the master.
+    /// Number of needed input and result files that were missing or damaged at the master.
     pub missing_files: u64,
 }
 
@@ -64,13 +66,13 @@ pub enum BackupError {
     #[error(
         "{} is not a master's backup, or a later release wrote it; the file was not changed", .0.display())]
     NotABackup(PathBuf),
-    /// The file is truncated or changed.
+    /// The file is truncated or corrupt.
     #[error("the backup {} is damaged: {why}", path.display())]
     Damaged { path: PathBuf, why: String },
-    /// The backup is not of the project that was named.
+    /// The backup belongs to a different project than the one requested.
     #[error("this is a backup of the project {0}")]
     OtherProject(String),
-    /// A restore would replace a state.
+    /// Restoring would overwrite a non-empty state directory.
     #[error("{} is not empty: move it away, or choose another --state-dir", .0.display())]
     NotEmpty(PathBuf),
 }
@@ -89,7 +91,8 @@ impl Diagnostic for BackupError {
     }
 }
 
-/// Writes a backup of the master at `address` to `path`. An earlier backup there stays until the new one is checked and durable.
+/// Writes a backup of the master at `address` to `path`. An existing backup is replaced only once
+/// the new backup is verified and durable.
 ///
 /// # Errors
 /// See [`BackupError`].
@@ -99,8 +102,8 @@ pub async fn write(
     path: &Path,
 ) -> Result<BackupContents, BackupError> {
     match fs::symlink_metadata(path) {
-        Ok(found) if !found.is_file() => return Err(BackupError::NotABackup(path.to_owned())),
-        Ok(found) if found.len() > 0 => drop(open(path)?),
+        Ok(metadata) if !metadata.is_file() => return Err(BackupError::NotABackup(path.to_owned())),
+        Ok(metadata) if metadata.len() > 0 => drop(open(path)?),
         Ok(_) | Err(_) => {}
     }
     let dir = parent_of(path);
@@ -118,15 +121,15 @@ pub async fn write(
     let (written, ()) = tokio::join!(written, receive);
     accepted.link.finish(CloseCode::Done).await;
     let file = written.map_err(file_error(path))?;
-    let coverage = match inspect(file.path()) {
+    let contents = match inspect(file.path()) {
         Err(BackupError::Damaged { .. }) => return Err(BackupError::Interrupted),
         inspected => inspected?,
     };
     file.persist(path)
-        .map_err(|failed| failed.error)
+        .map_err(|failure| failure.error)
         .and_then(|_| File::open(dir)?.sync_all())
         .map_err(file_error(path))?;
-    Ok(coverage)
+    Ok(contents)
 }
 
 /// Verifies every byte of a backup, and returns a summary. This call blocks.
@@ -135,19 +138,20 @@ pub async fn write(
 /// See [`BackupError`].
 pub fn inspect(path: &Path) -> Result<BackupContents, BackupError> {
     read_contents(&mut open(path)?).map_err(|error| {
-        let why = if error.kind() == io::ErrorKind::UnexpectedEof {
+        let reason = if error.kind() == io::ErrorKind::UnexpectedEof {
             "the file is incomplete".to_owned()
         } else {
             error.to_string()
         };
         BackupError::Damaged {
             path: path.to_owned(),
-            why,
+            why: reason,
         }
     })
 }
 
-/// Writes the state of a backup to a directory that is missing or empty, whole or not at all. Blocks.
+/// Restores a backup into a missing or empty directory, either completely or not at all. This call
+/// blocks.
 ///
 /// # Errors
 /// See [`BackupError`].
@@ -157,7 +161,8 @@ pub fn restore(path: &Path, state_dir: &Path) -> Result<(), BackupError> {
     }
     let mut items = open(path)?;
     let mut unpack = || {
-        // An existing directory may be a mount point, and cannot be replaced then.
+        // Unpack into a subdirectory and move the entries up, because `state_dir` may be a mount
+        // point, which a rename cannot replace.
         crate::daemon::state::create_dir(state_dir).map_err(io::Error::other)?;
         let temporary = tempfile::Builder::new()
             .prefix(".restore-")
@@ -177,7 +182,8 @@ pub fn restore(path: &Path, state_dir: &Path) -> Result<(), BackupError> {
     unpack().map_err(file_error(state_dir))
 }
 
-/// Moves the entries of a state directory, the journal last: without it there is no state.
+/// Moves all entries of `from` into `to`. The journal moves last, so that an interrupted move does
+/// not look like a valid state.
 fn move_entries(from: &Path, to: &Path) -> io::Result<()> {
     let mut names = fs::read_dir(from)?
         .map(|entry| Ok(entry?.file_name()))
@@ -199,7 +205,7 @@ fn open(path: &Path) -> Result<ItemReader<BufReader<File>>, BackupError> {
 }
 
 fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents> {
-    let (mut coverage, mut state, mut files) = (
+    let (mut contents, mut state, mut files) = (
         BackupContents::default(),
         DurableState::default(),
         BTreeSet::new(),
@@ -208,12 +214,12 @@ fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents
     loop {
         let (item, payload) = items.next()?;
         if let CopyItem::Backup { project, at_ms } = item {
-            (coverage.project, coverage.at_ms) = (project, at_ms);
+            (contents.project, contents.at_ms) = (project, at_ms);
         } else if let CopyItem::File { digest, bytes } = item {
             let mut hasher = blake3::Hasher::new();
             items.read_file(bytes, |part| hasher.write_all(part))?;
             if *hasher.finalize().as_bytes() == digest.0 && files.insert(digest) {
-                coverage.file_bytes += bytes;
+                contents.file_bytes += bytes;
             }
         } else if item == CopyItem::SnapshotRecord {
             records.push(payload);
@@ -221,7 +227,7 @@ fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents
             break;
         }
     }
-    if !is_name(&coverage.project) || items.input.read(&mut [0])? > 0 {
+    if !is_name(&contents.project) || items.input.read(&mut [0])? > 0 {
         return Err(malformed(
             "the project name is invalid, or data follows the end marker",
         ));
@@ -241,11 +247,12 @@ fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents
         files: files.len() as u64,
         site_outputs: state.site_outputs.len() as u64,
         missing_files: needed_files(&state).into_iter().filter(is_missing).count() as u64,
-        ..coverage
+        ..contents
     })
 }
 
-/// Returns the submitted inputs of open tasks, and the files of results that wait for their users.
+/// Returns the files that a complete backup must contain: the submitted inputs of unfinished tasks,
+/// and the outputs of undelivered results.
 fn needed_files(state: &DurableState) -> BTreeSet<Digest> {
     let shared = state
         .templates
@@ -277,5 +284,5 @@ fn file_error(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
     |source| BackupError::File { path, source }
 }
 
-/// The first bytes of a backup, with the version of its format.
+/// The first bytes of a backup file, including the format version.
 const MAGIC: &[u8; 16] = b"muster backup 1\n";

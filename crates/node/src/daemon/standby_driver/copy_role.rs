@@ -1,4 +1,5 @@
-//! The file that records the role of a master's state directory: primary, mirror, or replaced.
+//! `role.json`, which records whether a master's state directory belongs to a primary, to a standby
+//! (a mirror), or to a primary that has been replaced.
 
 use std::fs;
 use std::io;
@@ -35,23 +36,25 @@ pub(in crate::daemon) struct RoleFile {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Stored {
     role: CopyRole,
-    /// Identifies the journal's directory, to tell a mirror from a copy of that mirror.
+    /// Fingerprint of the journal directory's inode. It distinguishes a mirror from a copy of that
+    /// mirror.
     location: u64,
     /// A new random value for each snapshot, because `location` may be equal on two hosts.
     nonce: u64,
-    /// Whether the last start had `--take-over`. A service repeats that at each restart.
+    /// Whether the last start used `--take-over`. It is recorded because a service passes the same
+    /// options on every restart.
     #[serde(default)]
     took_over: bool,
 }
 
 impl RoleFile {
-    /// Reads the file of a state directory.
+    /// Reads the role file in the state directory `dir`.
     pub fn load(dir: &Path) -> Result<RoleFile, DaemonError> {
         let path = dir.join(FILE_NAME);
-        let read = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        let mut stored: Stored = match read {
+        let result = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        let mut stored: Stored = match result {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Stored::default(),
-            read => read.map_err(|source| DaemonError::State { path, source })?,
+            result => result.map_err(|source| DaemonError::State { path, source })?,
         };
         let location = state::journal_location(dir).unwrap_or_default();
         if stored.location != location && matches!(stored.role, CopyRole::Mirror(_)) {
@@ -69,12 +72,13 @@ impl RoleFile {
         &self.stored.role
     }
 
-    /// Returns the number by which the catalog knows this directory.
+    /// Returns the id by which the catalog knows this directory.
     pub fn copy_id(&self) -> CopyId {
         CopyId(self.stored.location ^ self.stored.nonce)
     }
 
-    /// Whether the journal's directory is still the one that it was at the start.
+    /// Returns `false` if the journal directory has been removed or replaced since the file was
+    /// loaded.
     pub fn is_in_place(&self) -> bool {
         state::journal_location(&self.dir).is_ok_and(|location| location == self.stored.location)
     }
@@ -87,12 +91,12 @@ impl RoleFile {
         })
     }
 
-    /// Whether the last start had `--take-over`.
+    /// Returns whether the last start used `--take-over`.
     pub fn took_over(&self) -> bool {
         self.stored.took_over
     }
 
-    /// Notes whether this start has `--take-over`.
+    /// Records whether this start uses `--take-over`.
     pub fn set_took_over(&mut self, took_over: bool) -> io::Result<()> {
         self.store(Stored {
             took_over,
@@ -100,7 +104,8 @@ impl RoleFile {
         })
     }
 
-    /// Notes that the journal is about to be replaced. The directory gets a new number.
+    /// Records that a snapshot is about to replace the journal. This gives the directory a new
+    /// `CopyId`.
     pub fn begin_snapshot(&mut self) -> io::Result<()> {
         self.store(Stored {
             role: CopyRole::Mirror(None),

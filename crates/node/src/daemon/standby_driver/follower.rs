@@ -1,5 +1,5 @@
-//! The standby's side of mirroring: finds the primary, reconnects when needed, and stores the items
-//! that the primary sends.
+//! The standby's side of mirroring: finds the primary, reconnects when needed, and stores the
+//! journal records and files that the primary sends.
 
 use std::io;
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ use crate::daemon::state::host_name;
 /// What a follower reports to the standby's state machine.
 pub(super) enum FollowerEvent {
     Signal(Signal),
-    /// A snapshot of this master has replaced the copy.
+    /// A snapshot of the given master's state has replaced the local copy.
     Installed(MasterId, LocalCopy),
 }
 
@@ -40,7 +40,8 @@ pub(super) struct Follower {
     pub project: String,
     pub credentials: Arc<Credentials>,
     pub catalog: CatalogClient,
-    /// The addresses of this process, which the catalog has if it was the primary.
+    /// This process's addresses. The catalog may still list them if this process used to be the
+    /// primary.
     pub own_addresses: OwnAddresses,
     /// Whether the primary could connect to `own_addresses` at the last check.
     pub is_reachable: AtomicBool,
@@ -49,7 +50,7 @@ pub(super) struct Follower {
     pub events: mpsc::Sender<FollowerEvent>,
 }
 
-/// The reason why a mirror has ended.
+/// The reason why mirroring stopped.
 #[derive(Debug, thiserror::Error)]
 enum MirrorError {
     #[error("the catalog names no other master of the project")]
@@ -79,14 +80,15 @@ impl From<TransferError> for MirrorError {
 }
 
 impl Follower {
-    /// Runs until it is aborted. The last known addresses serve while the catalog is unreachable.
+    /// Follows the primary until the task is aborted. Uses the last known addresses while the
+    /// catalog is unreachable.
     pub async fn run(self) {
         let (mut addresses, mut logged_error) = (Vec::new(), String::new());
         for round in 0.. {
-            if let Ok(found) = find_project(&self.catalog, &self.project, CATALOG_TIMEOUT).await {
-                addresses = found;
-                let own = resolve(&self.own_addresses.current()).await;
-                addresses.retain(|address| !own.contains(address));
+            if let Ok(registered) = find_project(&self.catalog, &self.project, CATALOG_TIMEOUT).await {
+                addresses = registered;
+                let own_addresses = resolve(&self.own_addresses.current()).await;
+                addresses.retain(|address| !own_addresses.contains(address));
             }
             let error = match addresses.get(round % addresses.len().max(1)) {
                 Some(address) => self
@@ -96,13 +98,13 @@ impl Follower {
                     .unwrap_or(MirrorError::Ended),
                 None => MirrorError::NoPrimary,
             };
-            let why = error.to_string();
-            if why != logged_error || matches!(error, MirrorError::Ended) {
-                tracing::warn!(%why,
+            let message = error.to_string();
+            if message != logged_error || matches!(error, MirrorError::Ended) {
+                tracing::warn!(why = %message,
                     "not connected to a primary; this master takes over if the catalog lists it \
                      as the primary or as an in-sync standby, and otherwise needs --take-over"
                 );
-                logged_error = why;
+                logged_error = message;
             }
             sleep(if matches!(error, MirrorError::Local(_)) {
                 DISK_PAUSE
@@ -114,7 +116,8 @@ impl Follower {
     }
 
     async fn follow(&self, address: SocketAddr) -> Result<(), MirrorError> {
-        // Before the mirror begins, so that the catalog never names an unreachable standby.
+        // Check reachability before mirroring starts, so that the catalog never lists an
+        // unreachable standby.
         if !self.is_reachable.load(Ordering::Relaxed) {
             self.check_reach(address).await;
         }
@@ -128,8 +131,8 @@ impl Follower {
         let Accepted {
             reply,
             link,
-            mut sending,
-            mut receiving,
+            sending: mut send_stream,
+            receiving: mut recv_stream,
         } = ask(address, &self.credentials, &request).await?;
         let (Reply::Mirror(start), true) = (reply, link.peer().name == self.project) else {
             return Err(MirrorError::NoPrimary);
@@ -138,19 +141,19 @@ impl Follower {
             .filter(|position| position.mirror == start.mirror)
             .map(|position| position.durable);
         tracing::info!(%address, epoch = start.epoch.0, needs_snapshot = durable.is_none(), "following the primary");
-        let (progress, reported) = watch::channel(Progress { durable, items: 0 });
-        let ended = tokio::select! {
-            ended = self.read_signals(&mut receiving) => ended,
-            ended = send_progress(&mut sending, reported) => ended,
-            ended = self.receive_items(&link, start, progress) => ended,
+        let (progress, progress_receiver) = watch::channel(Progress { durable, items: 0 });
+        let result = tokio::select! {
+            result = self.read_signals(&mut recv_stream) => result,
+            result = send_progress(&mut send_stream, progress_receiver) => result,
+            result = self.receive_items(&link, start, progress) => result,
             () = self.keep_checking_reach(address) => Ok(()),
             () = link.close_when_revoked() => Ok(()),
         };
         link.close(CloseCode::Done);
-        ended
+        result
     }
 
-    /// Asks the primary to connect to this process.
+    /// Asks the primary to test whether it can connect to this process, and records the result.
     async fn check_reach(&self, primary: SocketAddr) {
         let request = CopyRequest::CheckReach {
             host: host_name(),
@@ -162,7 +165,7 @@ impl Follower {
                 self.is_reachable.store(true, Ordering::Relaxed);
             }
             Err(CopyRequestError::Refused(_)) => self.is_reachable.store(false, Ordering::Relaxed),
-            // The primary is gone, or of a release that does not check.
+            // Keep the previous result: the primary is down, or runs a release without this check.
             Err(_) => {}
         }
     }
@@ -174,7 +177,7 @@ impl Follower {
         }
     }
 
-    async fn read_signals(&self, receiving: &mut RecvStream) -> Result<(), MirrorError> {
+    async fn read_signals(&self, recv_stream: &mut RecvStream) -> Result<(), MirrorError> {
         // The reply to the request counts as the first heartbeat.
         self.events
             .send(FollowerEvent::Signal(Signal::Heartbeat))
@@ -183,7 +186,7 @@ impl Follower {
         loop {
             let read = timeout(
                 Duration::from_micros(PRIMARY_TIMEOUT.0),
-                read_message(receiving),
+                read_message(recv_stream),
             )
             .await;
             let signal = read.map_err(|_| MirrorError::Ended)??;
@@ -199,19 +202,19 @@ impl Follower {
     ) -> Result<(), MirrorError> {
         let mut dir = Arc::clone(&self.dir).lock_owned().await;
         let prepared = blocking(move || {
-            let held = dir.prepare(start, || !progress.is_closed())?;
-            Ok((dir, progress, held))
+            let stored_digests = dir.prepare(start, || !progress.is_closed())?;
+            Ok((dir, progress, stored_digests))
         });
-        let (mut dir, progress, held) = prepared.await?;
-        let (mut sending, mut receiving) = link.open().await.map_err(|_| MirrorError::Ended)?;
-        let mut list = (held.len() as u64).to_le_bytes().to_vec();
-        list.extend(held.into_iter().flat_map(|digest| digest.0));
-        stream::write(&mut sending, &list).await?;
+        let (mut dir, progress, stored_digests) = prepared.await?;
+        let (mut send_stream, mut recv_stream) = link.open().await.map_err(|_| MirrorError::Ended)?;
+        let mut list = (stored_digests.len() as u64).to_le_bytes().to_vec();
+        list.extend(stored_digests.into_iter().flat_map(|digest| digest.0));
+        stream::write(&mut send_stream, &list).await?;
         let events = self.events.clone();
         let on_snapshot = move |(master, copy)| {
             drop(events.blocking_send(FollowerEvent::Installed(master, copy)))
         };
-        let (input, receive) = pipe::from_stream(&mut receiving);
+        let (input, receive) = pipe::from_stream(&mut recv_stream);
         let (stored, ()) = tokio::join!(
             blocking(move || dir.receive(start, input, &progress, on_snapshot)),
             receive
@@ -220,16 +223,18 @@ impl Follower {
     }
 }
 
-/// Sends each new durable record at once, and otherwise a heartbeat.
+/// Reports progress to the primary as soon as more records are durable, and at least once per
+/// heartbeat interval.
 async fn send_progress(
-    sending: &mut SendStream,
+    send_stream: &mut SendStream,
     mut progress: watch::Receiver<Progress>,
 ) -> Result<(), MirrorError> {
     loop {
         let current = *progress.borrow_and_update();
-        write_message(sending, &current).await?;
+        write_message(send_stream, &current).await?;
         if let Ok(Err(_)) = timeout(HEARTBEAT_INTERVAL, progress.changed()).await {
-            // The thread has ended, and its error is the reason.
+            // The writer thread has exited. Wait forever, so that `receive_items` gets to report
+            // the thread's error.
             return std::future::pending().await;
         }
     }
@@ -237,7 +242,8 @@ async fn send_progress(
 
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The pause after a failure of the disk. Each try may cost the primary a snapshot.
+/// Retry delay after a disk error. It is long because each attempt may make the primary send a full
+/// snapshot.
 const DISK_PAUSE: Duration = Duration::from_secs(5);
 /// How often reachability is rechecked, in case firewall rules change.
 const REACH_INTERVAL: Duration = Duration::from_secs(5);

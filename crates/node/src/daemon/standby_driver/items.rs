@@ -1,5 +1,7 @@
-//! Reads and writes the items of a mirror or backup with their payloads, and hashes them for
-//! backups.
+//! Framing for the stream that carries a master's state to a standby or into a backup.
+//!
+//! The stream is a sequence of `CopyItem`s, such as journal records and file chunks, each followed
+//! by a length-prefixed payload. A backup ends with a checksum of all items.
 
 use std::io::{self, Read, Write};
 
@@ -9,7 +11,7 @@ use muster_store::journal::RECORD_BYTES_MAX;
 
 pub(super) struct ItemWriter<W> {
     pub output: W,
-    /// The hash of all items so far, if they are a backup.
+    /// Running hash of the items written. Only used for backups.
     hasher: Option<blake3::Hasher>,
 }
 
@@ -21,7 +23,7 @@ impl<W: Write> ItemWriter<W> {
         }
     }
 
-    /// Creates a writer whose items can be ended with their checksum.
+    /// Creates a writer that hashes its items, so that `finish` can append their checksum.
     pub fn hashing(output: W) -> Self {
         ItemWriter {
             output,
@@ -42,7 +44,7 @@ impl<W: Write> ItemWriter<W> {
         Ok(())
     }
 
-    /// Writes the checksum, and all that is buffered.
+    /// Writes the checksum and flushes the output.
     pub fn finish(mut self) -> io::Result<()> {
         let hash = self.hasher.take().unwrap_or_default().finalize();
         self.write(&CopyItem::End(Digest(*hash.as_bytes())), &[])?;
@@ -50,7 +52,7 @@ impl<W: Write> ItemWriter<W> {
     }
 }
 
-/// Reads items. Their lengths are not trusted.
+/// Reads items, checking each length against a limit before allocating.
 pub(super) struct ItemReader<R> {
     pub input: R,
     hasher: Option<blake3::Hasher>,
@@ -78,7 +80,7 @@ impl<R: Read> ItemReader<R> {
         let item = copies::decode(&bytes).ok_or_else(|| malformed("an item is malformed"))?;
         let payload = self.read_framed(RECORD_BYTES_MAX as usize)?;
         match (&item, &mut self.hasher) {
-            (CopyItem::End(sum), Some(hasher)) if *hasher.finalize().as_bytes() != sum.0 => {
+            (CopyItem::End(checksum), Some(hasher)) if *hasher.finalize().as_bytes() != checksum.0 => {
                 return Err(malformed("the checksum does not match"));
             }
             (_, Some(hasher)) => {
@@ -105,25 +107,26 @@ impl<R: Read> ItemReader<R> {
         Ok(bytes)
     }
 
-    /// Calls `each` with the parts of the contents that an [`CopyItem::File`] has announced.
+    /// Reads the `remaining` bytes of content that follow a [`CopyItem::File`], and passes each
+    /// chunk to `on_chunk`.
     pub fn read_file(
         &mut self,
-        mut left: u64,
-        mut each: impl FnMut(&[u8]) -> io::Result<()>,
+        mut remaining: u64,
+        mut on_chunk: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        while left > 0 {
+        while remaining > 0 {
             let (item, part) = self.next()?;
-            let rest = left
+            let rest = remaining
                 .checked_sub(part.len() as u64)
                 .filter(|_| item == CopyItem::FilePart);
-            left = rest.ok_or_else(|| malformed("a file is incomplete"))?;
-            each(&part)?;
+            remaining = rest.ok_or_else(|| malformed("a file is incomplete"))?;
+            on_chunk(&part)?;
         }
         Ok(())
     }
 }
 
 /// Returns the error for an invalid item.
-pub(super) fn malformed(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
+pub(super) fn malformed(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }

@@ -1,4 +1,5 @@
-//! Tails the event log, and sends each line once its journal record has been sent.
+//! Tails the primary's event log for a standby or backup. Each line is sent only after the journal
+//! record that it describes.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
@@ -34,7 +35,8 @@ impl LogTail {
         }
     }
 
-    /// Sends the log from its start, up to the record `last`. The caller sends the end marker.
+    /// Sends the log from the beginning, up to the journal record `last`. The caller must send the
+    /// end marker.
     pub fn send_whole(&mut self, last: Lsn, items: &mut ItemWriter<impl Write>) -> io::Result<()> {
         self.file = match File::open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -44,43 +46,44 @@ impl LogTail {
         self.send_lines(last, items)
     }
 
-    /// Sends what has changed, up to the record `last`.
+    /// Sends the lines added since the last call, up to the journal record `last`. Resends the
+    /// whole log if the file was replaced.
     pub fn send_new(&mut self, last: Lsn, items: &mut ItemWriter<impl Write>) -> io::Result<()> {
-        let open = self
+        let open_metadata = self
             .file
             .as_ref()
             .map(|(file, _)| file.metadata())
             .transpose()?;
-        if open.map(|found| found.ino()) == fs::metadata(&self.path).ok().map(|found| found.ino()) {
+        if open_metadata.map(|metadata| metadata.ino()) == fs::metadata(&self.path).ok().map(|metadata| metadata.ino()) {
             return self.send_lines(last, items);
         }
         self.send_whole(last, items)?;
         items.write(&CopyItem::LogEnd, &[])
     }
 
-    /// Sends lines up to the record `last` only. After a take-over, a later line would describe a
-    /// record that the standby lacks.
+    /// Sends the unsent lines up to the journal record `last`. Later lines are held back, because
+    /// after a take-over they would describe records that the standby lacks.
     fn send_lines(&mut self, last: Lsn, items: &mut ItemWriter<impl Write>) -> io::Result<()> {
-        let Some((file, sent)) = &mut self.file else {
+        let Some((file, sent_bytes)) = &mut self.file else {
             return Ok(());
         };
-        file.seek(SeekFrom::Start(*sent))?;
+        file.seek(SeekFrom::Start(*sent_bytes))?;
         let mut reader = BufReader::new(file);
-        let (mut part, mut line) = (Vec::new(), Vec::new());
+        let (mut chunk, mut line) = (Vec::new(), Vec::new());
         loop {
             line.clear();
             reader.read_until(b'\n', &mut line)?;
-            let is_due = line.ends_with(b"\n")
+            let should_send = line.ends_with(b"\n")
                 && serde_json::from_slice(&line).is_ok_and(|line: NumberedLine| line.lsn <= last);
-            if is_due {
-                part.extend_from_slice(&line);
+            if should_send {
+                chunk.extend_from_slice(&line);
             }
-            if !part.is_empty() && (!is_due || part.len() >= CHUNK_BYTES) {
-                items.write(&CopyItem::LogPart, &part)?;
-                *sent += part.len() as u64;
-                part.clear();
+            if !chunk.is_empty() && (!should_send || chunk.len() >= CHUNK_BYTES) {
+                items.write(&CopyItem::LogPart, &chunk)?;
+                *sent_bytes += chunk.len() as u64;
+                chunk.clear();
             }
-            if !is_due {
+            if !should_send {
                 return Ok(());
             }
         }

@@ -1,5 +1,5 @@
-//! A standby's state directory: identifies the copy that it holds, and writes a mirror to it. All
-//! calls block.
+//! A standby's state directory, which holds a mirror: a continuously updated copy of the primary's
+//! journal and files. All calls block.
 
 use std::fs;
 use std::io;
@@ -16,13 +16,12 @@ use super::pipe::PipeReader;
 use super::state_writer::StateWriter;
 use crate::daemon::{DaemonError, event_log, state};
 
-/// A standby's state directory.
 pub(super) struct MirrorDir {
     writer: StateWriter,
     role: RoleFile,
-    /// The master and the epoch of its journal, unless that is empty.
+    /// The master id and epoch in the journal, or `None` if the journal is empty.
     held: Option<(MasterId, Epoch)>,
-    /// Whether this process has verified the store. A power cut may have damaged it.
+    /// Whether this process has verified the stored files, which a power cut may have damaged.
     is_verified: bool,
 }
 
@@ -38,7 +37,7 @@ impl MirrorDir {
         })
     }
 
-    /// Notes whether this start has `--take-over`.
+    /// Records whether this start uses `--take-over`.
     pub fn set_took_over(&mut self, took_over: bool) -> Result<(), DaemonError> {
         let path = self.writer.dir.clone();
         self.role
@@ -51,7 +50,8 @@ impl MirrorDir {
         self.held.map(|(master, _)| master)
     }
 
-    /// Returns the copy, if it may become the primary.
+    /// Describes the local copy of the state. Returns `None` if there is no copy from which this
+    /// process could become the primary.
     pub fn copy(&self) -> Option<(MasterId, LocalCopy)> {
         let (master, epoch) = self.held?;
         let mirror = match self.role.role() {
@@ -78,11 +78,12 @@ impl MirrorDir {
             .map(|mirror| MirrorPosition { mirror, durable }))
     }
 
-    /// Prepares for the items of a primary, and returns the contents that need not be sent.
+    /// Prepares to receive a mirror, and returns the digests of the files that are already stored.
+    /// Gives up when `should_continue` returns `false`.
     pub fn prepare(
         &mut self,
         start: MirrorStart,
-        is_wanted: impl Fn() -> bool,
+        should_continue: impl Fn() -> bool,
     ) -> io::Result<Vec<Digest>> {
         self.writer.reset();
         if let Some((master, epoch)) = self.held {
@@ -99,7 +100,7 @@ impl MirrorDir {
         }
         let mut digests = Vec::new();
         for stored in self.writer.store.list() {
-            if !is_wanted() {
+            if !should_continue() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             let digest = stored?.digest;
@@ -111,8 +112,8 @@ impl MirrorDir {
         Ok(digests)
     }
 
-    /// Stores items until the pipe is closed or the disk fails. `on_snapshot` gets each new copy
-    /// before the primary learns of it.
+    /// Stores items until the pipe closes or the disk fails. Calls `on_snapshot` after installing a
+    /// snapshot, before confirming it to the primary.
     pub fn receive(
         &mut self,
         start: MirrorStart,
@@ -187,7 +188,7 @@ impl MirrorDir {
     /// Moves the current state to a subdirectory, because it may hold data that the primary lacks.
     fn set_aside(&mut self, epoch: Epoch) -> io::Result<()> {
         let dir = self.writer.dir.clone();
-        let aside = tempfile::Builder::new()
+        let old_state_dir = tempfile::Builder::new()
             .prefix(&format!("replaced-{}-", epoch.0))
             .tempdir_in(&dir)?
             .keep();
@@ -199,16 +200,16 @@ impl MirrorDir {
             event_log::FILE_NAME,
             state::OWNER_FILE,
         ] {
-            match fs::rename(dir.join(name), aside.join(name)) {
+            match fs::rename(dir.join(name), old_state_dir.join(name)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                moved => moved?,
+                result => result?,
             }
         }
-        tracing::warn!(kept = %aside.display(),
+        tracing::warn!(kept = %old_state_dir.display(),
             "the primary started from a copy and may lack tasks that this standby has; the \
              standby's old state is kept until you delete it"
         );
-        let store = fs::read_link(aside.join(crate::daemon::STORE_DIR)).unwrap_or_default();
+        let store = fs::read_link(old_state_dir.join(crate::daemon::STORE_DIR)).unwrap_or_default();
         if let Some(scratch) = store
             .parent()
             .filter(|parent| parent.ends_with(crate::daemon::STORES_DIR))
@@ -225,7 +226,7 @@ impl MirrorDir {
     }
 }
 
-/// The most items received between two commits.
+/// Maximum number of items received between two commits.
 const BATCH_ITEMS_MAX: u64 = 256;
 /// Pending records are committed before a file larger than this is received.
 const LARGE_BYTES: u64 = 1 << 20;

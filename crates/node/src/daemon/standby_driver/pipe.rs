@@ -20,14 +20,15 @@ pub(super) struct PipeReader {
     chunk: Cursor<Vec<u8>>,
 }
 
-/// Returns a writer, and a future that sends what it writes until it is dropped.
+/// Returns a blocking writer, and a future that forwards the written bytes to the stream until the
+/// writer is dropped.
 pub(super) fn to_stream(
-    sending: &mut SendStream,
+    send_stream: &mut SendStream,
 ) -> (PipeWriter, impl Future<Output = Result<(), TransferError>>) {
-    let (chunks, mut written) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
+    let (chunks, mut chunk_receiver) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
     let send = async move {
-        while let Some(chunk) = written.recv().await {
-            stream::write(sending, &chunk).await?;
+        while let Some(chunk) = chunk_receiver.recv().await {
+            stream::write(send_stream, &chunk).await?;
         }
         Ok(())
     };
@@ -40,18 +41,19 @@ pub(super) fn to_stream(
     )
 }
 
-/// Returns a reader, and a future that feeds it until the stream ends or the reader is dropped.
-pub(super) fn from_stream(receiving: &mut RecvStream) -> (PipeReader, impl Future<Output = ()>) {
-    let (received, chunks) = mpsc::channel(CHUNKS_MAX);
+/// Returns a blocking reader, and a future that feeds it from the stream until the stream ends or
+/// the reader is dropped.
+pub(super) fn from_stream(recv_stream: &mut RecvStream) -> (PipeReader, impl Future<Output = ()>) {
+    let (chunk_sender, chunks) = mpsc::channel(CHUNKS_MAX);
     let receive = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         loop {
             let read = tokio::select! {
-                read = receiving.read(&mut buffer) => read,
-                () = received.closed() => return,
+                read = recv_stream.read(&mut buffer) => read,
+                () = chunk_sender.closed() => return,
             };
             let Ok(Some(bytes)) = read else { return };
-            received.send(buffer[..bytes].to_vec()).await.ok();
+            chunk_sender.send(buffer[..bytes].to_vec()).await.ok();
         }
     };
     (
@@ -87,13 +89,13 @@ impl Write for PipeWriter {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let sent = self.chunks.blocking_send(std::mem::take(&mut self.buffer));
-        sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
+        let result = self.chunks.blocking_send(std::mem::take(&mut self.buffer));
+        result.map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
 
 impl PipeReader {
-    /// Whether the next read would wait.
+    /// Returns whether no data is buffered, so that the next read would block.
     pub fn is_empty(&self) -> bool {
         self.chunk.position() == self.chunk.get_ref().len() as u64 && self.chunks.is_empty()
     }
@@ -108,5 +110,5 @@ impl Read for PipeReader {
     }
 }
 
-/// Chunks that wait in a pipe.
+/// Maximum number of chunks buffered in a pipe.
 const CHUNKS_MAX: usize = 16;

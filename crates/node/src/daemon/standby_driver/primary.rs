@@ -1,4 +1,6 @@
-//! Drives the state machine of a primary, and stops the master when it learns of a successor.
+//! The primary's side of replication. Drives the `Primary` state machine, which tracks the standby
+//! and maintains the catalog's record of which master is the primary. Stops the master when it
+//! learns of a successor, that is, another process that has taken over the project.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -32,7 +34,7 @@ use crate::daemon::{DaemonError, DaemonOptions};
 use crate::driver::mirror_feed::FeedState;
 use crate::driver::{Copies, MirrorFeed, SuccessorNotice};
 
-/// What the tasks of a primary start with.
+/// The arguments of `PrimaryTasks::start`.
 pub(in crate::daemon) struct PrimarySetup<'a> {
     pub common: &'a DaemonOptions,
     pub clock: Clock,
@@ -46,11 +48,11 @@ pub(in crate::daemon) struct PrimarySetup<'a> {
     pub lock: LockWatch,
     /// Whether the process was told to stop.
     pub is_stopping: watch::Receiver<bool>,
-    /// The last record before this start.
+    /// The last journal record written before this start.
     pub last: Lsn,
 }
 
-/// What the tasks and threads of a primary share.
+/// State shared by a primary's background tasks and threads.
 pub(super) struct PrimaryContext {
     pub feed: Arc<MirrorFeed>,
     pub clock: Clock,
@@ -64,9 +66,9 @@ pub(super) struct PrimaryContext {
     pub copy_epoch: Epoch,
     pub process: u64,
     pub took_over_at: Option<Time>,
-    /// The last of the records with which this process starts. A snapshot includes them.
+    /// The last of the records that this process writes at startup. Every snapshot must include it.
     pub start_record: Lsn,
-    /// The key by which a later primary knows this host.
+    /// The key that identifies this host to a future primary.
     pub own_key: Option<Digest>,
     pub events: mpsc::Sender<Event>,
     settings: Mutex<ProjectSettings>,
@@ -77,7 +79,7 @@ pub(super) struct PrimaryContext {
     is_handing_over: AtomicBool,
 }
 
-/// An event for the task that has the state machine.
+/// An event for `PrimaryDriver`.
 pub(super) enum Event {
     Input(PrimaryInput),
     /// An allowed standby has connected.
@@ -87,15 +89,17 @@ pub(super) enum Event {
         position: Option<MirrorPosition>,
         orders: mpsc::Sender<Order>,
     },
-    /// The owner asks for a hand-over. The sender gets a refusal, or is dropped with the process's role.
+    /// The project's owner asks for a hand-over to the standby. On failure the reason is sent back;
+    /// on success the sender is dropped.
     HandOver(oneshot::Sender<CopyRefusal>),
-    /// The owner will stop this process. The sender is dropped when no standby can take over.
+    /// The project's owner is about to stop this process. The sender is dropped once no standby can
+    /// take over.
     PrepareStop(oneshot::Sender<()>),
 }
 
-/// An order to the task of a standby's link. The link is closed when the sender is dropped.
+/// A command for the task that serves a standby's link. Dropping the sender closes the link.
 pub(super) enum Order {
-    /// Send this mirror, after the given record or with a snapshot.
+    /// Start mirroring: resume after the given record, or begin with a snapshot if there is none.
     Send(MirrorId, Option<Lsn>),
     Refuse(CopyRefusal),
     AskToTakeOver,
@@ -106,7 +110,8 @@ impl PrimaryContext {
         self.settings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the settings with this host among the standbys, so that it can return as one.
+    /// Returns the settings to send to a standby or backup. This host is added to the allowed
+    /// standby hosts, so that it can rejoin as the standby after a take-over.
     pub fn settings_for_copies(&self) -> ProjectSettings {
         let mut settings = self.settings().clone();
         let hosts = &mut settings.standby_hosts;
@@ -129,7 +134,7 @@ impl PrimaryContext {
         });
         changed
             .await
-            .unwrap_or_else(|panicked| Err(panicked.into()))
+            .unwrap_or_else(|join_error| Err(join_error.into()))
             .inspect_err(
                 |error| tracing::warn!(%error, "the role of the state directory cannot be written"),
             )
@@ -137,7 +142,7 @@ impl PrimaryContext {
     }
 }
 
-/// The tasks beside a primary's event loop.
+/// The background tasks that run alongside a primary's event loop.
 pub(in crate::daemon) struct PrimaryTasks {
     context: Arc<PrimaryContext>,
     name_lost: mpsc::Sender<NameRefusal>,
@@ -145,7 +150,7 @@ pub(in crate::daemon) struct PrimaryTasks {
 }
 
 impl PrimaryTasks {
-    /// Starts the tasks, and returns what the event loop needs.
+    /// Starts the tasks. Also returns the handles through which the event loop talks to them.
     pub fn start(
         setup: PrimarySetup<'_>,
         master: &Master,
@@ -156,7 +161,7 @@ impl PrimaryTasks {
             path: dir.clone(),
             source,
         })?;
-        let (events, received) = mpsc::channel(EVENTS_MAX);
+        let (events, event_receiver) = mpsc::channel(EVENTS_MAX);
         let feed = Arc::new(MirrorFeed::new(setup.last));
         feed.lock().deputies.clone_from(&settings.deputies);
         let context = Arc::new(PrimaryContext {
@@ -187,20 +192,21 @@ impl PrimaryTasks {
             watch_for_successor(Arc::clone(&feed), refusals, setup.catalog.is_some()),
         );
         tasks.spawn("lock", watch_lock(&context, setup.lock));
-        let (links, accepted) = mpsc::channel(EVENTS_MAX);
+        let (links, link_receiver) = mpsc::channel(EVENTS_MAX);
         tasks.spawn(
             "copy requests",
-            requests::serve_all(Arc::clone(&context), accepted),
+            requests::serve_all(Arc::clone(&context), link_receiver),
         );
-        // Without the task, its channel is closed, and standbys are refused.
+        // Without a catalog the driver is not started. Its event channel is then closed, so
+        // standbys are refused.
         if let Some(client) = setup.catalog {
-            let (jobs, queued) = mpsc::channel(EVENTS_MAX);
+            let (jobs, job_receiver) = mpsc::channel(EVENTS_MAX);
             tasks.spawn(
                 "primary's record",
-                run_jobs(Arc::clone(&context), client, queued),
+                run_jobs(Arc::clone(&context), client, job_receiver),
             );
             let driver = PrimaryDriver::new(Arc::clone(&context), config, jobs);
-            tasks.spawn("primary", driver.run(received, setup.is_stopping));
+            tasks.spawn("primary", driver.run(event_receiver, setup.is_stopping));
         }
         Ok((
             PrimaryTasks {
@@ -227,15 +233,18 @@ impl PrimaryTasks {
         self.tasks.stop().await;
     }
 
-    /// Ends the tasks of a replaced master, and notes that in its directory. Returns whether the owner had asked for it.
+    /// Stops the tasks of a replaced master, and updates its role file. Returns whether the
+    /// replacement was a requested hand-over.
     pub async fn end_replaced(mut self, successor: &SuccessorNotice) -> bool {
         self.tasks.stop().await;
         if matches!(successor, SuccessorNotice::Lock(_) | SuccessorNotice::Name) {
-            // The directory belongs to the successor, or no other copy has run.
+            // Leave the role file alone: either the successor now owns the directory, or only the
+            // name was lost and no copy of this state has run.
             return false;
         }
         let replaced = CopyRole::Replaced(successor.to_string());
-        // A paired directory asks the catalog at its next start, and returns as the standby.
+        // Keep the `Paired` role, so that the next start consults the catalog and rejoins as the
+        // standby.
         self.context
             .change_role(|role| {
                 if *role == CopyRole::Paired {
@@ -249,8 +258,8 @@ impl PrimaryTasks {
     }
 }
 
-/// Stops the master when its name is taken. An embedded master needs no name, and waits until the
-/// name is free.
+/// Stops the master when the catalog reports a newer process or, if `needs_name` is set, another
+/// owner of its name. An embedded master needs no name, and waits until the name is free.
 async fn watch_for_successor(
     feed: Arc<MirrorFeed>,
     mut refusals: mpsc::Receiver<NameRefusal>,
@@ -265,7 +274,8 @@ async fn watch_for_successor(
     }
 }
 
-/// Stops an idle master when another process has taken its lock. Each commit checks the lock too.
+/// Periodically checks the journal's lock, and stops the master if another process has taken it.
+/// This covers an idle master; a busy master checks the lock on each commit.
 fn watch_lock(context: &PrimaryContext, lock: LockWatch) -> impl Future<Output = ()> + use<> {
     let feed = Arc::clone(&context.feed);
     housekeeping::repeat(Disk::of(&context.dir), move || {
@@ -276,7 +286,7 @@ fn watch_lock(context: &PrimaryContext, lock: LockWatch) -> impl Future<Output =
     })
 }
 
-/// Work that has to be done in order.
+/// A catalog call or role file update. Jobs run one at a time, in order.
 enum Job {
     Call(CatalogCall),
     MarkAlone,
@@ -307,7 +317,7 @@ async fn run_jobs(
     }
 }
 
-/// The state machine with its links.
+/// Runs the `Primary` state machine and performs its outputs.
 struct PrimaryDriver {
     machine: Primary,
     context: Arc<PrimaryContext>,
@@ -317,9 +327,10 @@ struct PrimaryDriver {
     links: BTreeMap<LinkId, (String, mpsc::Sender<Order>)>,
     hand_overs: Vec<oneshot::Sender<CopyRefusal>>,
     stops: Vec<oneshot::Sender<()>>,
-    /// The standby may not take over before this time, because the owner stops the project.
+    /// The standby may not take over before this time, because the owner is stopping the project.
     stopping_until: Time,
-    /// The time at which users are sent to the catalog, if the standby blocks until then.
+    /// When to redirect users to the catalog next, if an unresponsive standby is still blocking
+    /// acknowledgements.
     next_redirect: Time,
 }
 
@@ -346,7 +357,8 @@ impl PrimaryDriver {
         let (clock, feed) = (self.context.clock, Arc::clone(&self.context.feed));
         let mut last_at_tick = Lsn(0);
         loop {
-            // A master without a standby and without new records can wait for the next tick.
+            // To save wake-ups, a master with no standby and no new records sleeps until the next
+            // shared tick.
             let is_idle = self.links.is_empty()
                 && !self.machine.may_be_taken_over()
                 && feed.lock().last == last_at_tick;
@@ -385,7 +397,8 @@ impl PrimaryDriver {
                     PrimaryInput::HandOver
                 }
             };
-            // The event loop closes the standby's link only after this is set.
+            // Report a shutdown before the input. The event loop closes the standby's link only
+            // after `is_stopping` is set, so the machine sees the shutdown first.
             let leaving = is_stopping.borrow().then_some(PrimaryInput::Leaving);
             for input in leaving.into_iter().chain([input]) {
                 feed.change(|state| self.step(clock.now(), input, state));
@@ -393,7 +406,8 @@ impl PrimaryDriver {
         }
     }
 
-    /// Handles an input while the event loop cannot add a record.
+    /// Handles one input. The caller holds the feed's lock, so the event loop cannot append a
+    /// record meanwhile.
     fn step(&mut self, now: Time, input: PrimaryInput, state: &mut FeedState) {
         if let PrimaryInput::Disconnected(link) = input {
             self.links.remove(&link);
@@ -465,26 +479,26 @@ impl PrimaryDriver {
 
     fn order(&self, link: LinkId, order: Order) {
         if let Some((_, orders)) = self.links.get(&link) {
-            // A link that has ended reports that by itself.
+            // Ignore errors, because a closed link sends its own `Disconnected` event.
             orders.try_send(order).ok();
         }
     }
 
     /// Publishes the standby's state, and logs its changes.
     fn report(&mut self, now: Time, feed: &mut FeedState) {
-        let new = self.machine.standby_state().unwrap_or(StandbyState::Lost);
-        if new != StandbyState::Blocking || now >= self.next_redirect {
-            feed.redirects_users = new == StandbyState::Blocking;
+        let new_state = self.machine.standby_state().unwrap_or(StandbyState::Lost);
+        if new_state != StandbyState::Blocking || now >= self.next_redirect {
+            feed.redirects_users = new_state == StandbyState::Blocking;
             self.next_redirect = now + REDIRECT_INTERVAL;
         }
         let Some((host, state, confirmed)) = &mut feed.standby else {
             return;
         };
         *confirmed = self.machine.confirmed().unwrap_or(*confirmed);
-        if std::mem::replace(state, new) == new {
+        if std::mem::replace(state, new_state) == new_state {
             return;
         }
-        match new {
+        match new_state {
             StandbyState::CatchingUp => tracing::info!(%host, "a standby is catching up"),
             StandbyState::InSync => tracing::info!(%host, "the standby is in sync"),
             StandbyState::Blocking => {
@@ -500,9 +514,9 @@ impl PrimaryDriver {
     }
 }
 
-/// Events and new connections that wait for their task.
+/// Capacity of the channels for events and new connections.
 pub(super) const EVENTS_MAX: usize = 256;
-/// The interval at which a master that cannot acknowledge makes its users ask the catalog.
+/// How often a master that cannot acknowledge requests redirects its users to the catalog.
 const REDIRECT_INTERVAL: Span = Span::secs(5);
 /// How long an announced stop prevents a take-over.
 const STOP_TIMEOUT: Span = Span::secs(60);

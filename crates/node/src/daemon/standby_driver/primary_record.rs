@@ -1,4 +1,5 @@
-//! Performs the catalog requests of the primary's and the standby's state machines.
+//! Reads and updates the primary record: the catalog entry that says which master is a project's
+//! primary and which standby is in sync.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use muster_standby::{CatalogAnswer, CatalogCall, Recorded};
 use crate::catalog::CatalogClient;
 use crate::catalog::find_project::find_primary;
 
-/// Reads or replaces the record of a master's primary.
+/// Performs a read or compare-and-swap requested by the primary's or the standby's state machine.
 pub(super) async fn call(
     client: &CatalogClient,
     master: MasterId,
@@ -35,5 +36,5 @@ pub(super) async fn call(
     }
 }
 
-/// Long enough for the client to try a second replica.
+/// Time limit for one call, long enough for the client to try a second replica.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);

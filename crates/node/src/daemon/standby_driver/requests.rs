@@ -1,4 +1,5 @@
-//! Serves replication requests on a primary, for example for a mirror or a backup.
+//! Serves replication requests on a primary, for example to mirror its state to a standby, to take
+//! a backup, or to change which hosts may run a standby.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,7 +49,7 @@ struct Connection {
     id: LinkId,
 }
 
-/// The reason why a request was not served to its end.
+/// The reason why a request did not complete.
 enum Failure {
     Refused(CopyRefusal),
     Interrupted,
@@ -62,20 +63,21 @@ impl From<TransferError> for Failure {
 
 impl Connection {
     async fn serve(self) {
-        if let Ok(Ok((mut sending, mut receiving))) =
+        if let Ok(Ok((mut send_stream, mut recv_stream))) =
             timeout(PEER_TIMEOUT, self.link.accept()).await
         {
-            let answered = tokio::select! {
-                answered = self.answer(&mut sending, &mut receiving) => answered,
+            let result = tokio::select! {
+                result = self.answer(&mut send_stream, &mut recv_stream) => result,
                 () = self.link.close_when_revoked() => Err(Failure::Interrupted),
             };
-            if let Err(Failure::Refused(refusal)) = answered {
-                write_message(&mut sending, &Reply::Refused(refusal))
+            if let Err(Failure::Refused(refusal)) = result {
+                write_message(&mut send_stream, &Reply::Refused(refusal))
                     .await
                     .ok();
             }
-            if !matches!(answered, Err(Failure::Interrupted)) && sending.finish().is_ok() {
-                // Closing at once would drop what the peer has not read.
+            if !matches!(result, Err(Failure::Interrupted)) && send_stream.finish().is_ok() {
+                // Let the peer close the link, because closing it here would discard data that the
+                // peer has not read yet.
                 timeout(PEER_TIMEOUT, self.link.closed()).await.ok();
             }
         }
@@ -89,11 +91,11 @@ impl Connection {
 
     async fn answer(
         &self,
-        sending: &mut SendStream,
-        receiving: &mut RecvStream,
+        send_stream: &mut SendStream,
+        recv_stream: &mut RecvStream,
     ) -> Result<(), Failure> {
         let peer = self.link.peer();
-        let reply = match (read_message(receiving).await?, peer.role) {
+        let reply = match (read_message(recv_stream).await?, peer.role) {
             (
                 CopyRequest::Mirror {
                     host,
@@ -105,7 +107,7 @@ impl Connection {
                 self.check_standby(&host, master)
                     .await
                     .map_err(Failure::Refused)?;
-                return self.mirror(host, position, sending, receiving).await;
+                return self.mirror(host, position, send_stream, recv_stream).await;
             }
             (CopyRequest::CheckReach { host, addresses }, Role::Master)
                 if peer.name == self.context.project && is_name(&host) =>
@@ -123,11 +125,11 @@ impl Connection {
             }
             (CopyRequest::PrepareStop, Role::User) => self.prepare_stop().await,
             (CopyRequest::Identify, Role::Foreman) => {
-                return self.identify(sending, receiving).await;
+                return self.identify(send_stream, recv_stream).await;
             }
-            (CopyRequest::Backup, Role::User) => return self.backup(sending).await,
+            (CopyRequest::Backup, Role::User) => return self.backup(send_stream).await,
             (CopyRequest::Backup, Role::Submitter) if self.context.feed.is_deputy(&self.link) => {
-                return self.backup(sending).await;
+                return self.backup(send_stream).await;
             }
             (CopyRequest::AddDeputy(key), Role::User) => {
                 self.change_settings(move |settings| add_key(&mut settings.deputies, key))
@@ -150,13 +152,13 @@ impl Connection {
             }
             _ => Err(CopyRefusal::NotOwner),
         };
-        Ok(write_message(sending, &reply.map_err(Failure::Refused)?).await?)
+        Ok(write_message(send_stream, &reply.map_err(Failure::Refused)?).await?)
     }
 
     async fn identify(
         &self,
-        sending: &mut SendStream,
-        receiving: &mut RecvStream,
+        send_stream: &mut SendStream,
+        recv_stream: &mut RecvStream,
     ) -> Result<(), Failure> {
         let context = &self.context;
         let process = MasterProcess {
@@ -166,28 +168,28 @@ impl Connection {
         };
         let take_over_age = context.took_over_at.map(|at| context.clock.now().since(at));
         write_message(
-            sending,
+            send_stream,
             &Reply::Process(RunningMaster {
                 process,
                 take_over_age,
             }),
         )
         .await?;
-        stream::read_exact(receiving, &mut [0]).await?;
+        stream::read_exact(recv_stream, &mut [0]).await?;
         context
             .feed
             .fence(SuccessorNotice::Foreman(self.link.peer().clone()));
         Ok(())
     }
 
-    async fn backup(&self, sending: &mut SendStream) -> Result<(), Failure> {
-        write_message(sending, &Reply::Accepted).await?;
-        let (context, _kept) = (
+    async fn backup(&self, send_stream: &mut SendStream) -> Result<(), Failure> {
+        write_message(send_stream, &Reply::Accepted).await?;
+        let (context, _guard) = (
             Arc::clone(&self.context),
             KeptFiles::new(&self.context.feed),
         );
-        let (output, send) = pipe::to_stream(sending);
-        let (read, sent) = tokio::join!(
+        let (output, send) = pipe::to_stream(send_stream);
+        let (read_result, send_result) = tokio::join!(
             async {
                 self.context
                     .backups
@@ -196,14 +198,15 @@ impl Connection {
             },
             send
         );
-        sent?;
-        read.map_err(|error| {
+        send_result?;
+        read_result.map_err(|error| {
             tracing::warn!(%error, "a backup has failed");
             Failure::Interrupted
         })
     }
 
-    /// Returns only if the hand-over fails. Otherwise the end of the role closes the connection.
+    /// Starts a hand-over to the standby. Normally returns only on failure, because on success this
+    /// process stops being the primary, which closes the connection.
     async fn hand_over(&self) -> Result<Reply, CopyRefusal> {
         let (sender, refused) = oneshot::channel();
         self.context
@@ -214,10 +217,12 @@ impl Connection {
         refused.await.map_or(Ok(Reply::Accepted), Err)
     }
 
-    /// Returns when the catalog no longer names the standby.
+    /// Prevents a take-over during a planned stop. Waits until the catalog no longer lists the
+    /// standby.
     async fn prepare_stop(&self) -> Result<Reply, CopyRefusal> {
         let (sender, prepared) = oneshot::channel();
-        // A master without a catalog has no task for these events, and no standby.
+        // Ignore a closed channel: it means that this master has no catalog, and therefore no
+        // standby.
         self.context
             .events
             .send(Event::PrepareStop(sender))
@@ -229,7 +234,8 @@ impl Connection {
             .map_err(|_| CopyRefusal::StopNotRecorded)
     }
 
-    /// Connects to a standby, as sites and users would after a take-over, and notes the result.
+    /// Tests whether a standby is reachable by connecting to it, as sites and users would after a
+    /// take-over. Records the result.
     async fn check_reach(&self, host: String, addresses: &[String]) -> Result<Reply, CopyRefusal> {
         self.check_standby(&host, None).await?;
         let addresses = resolve(addresses).await;
@@ -283,7 +289,8 @@ impl Connection {
     ) -> Result<Reply, CopyRefusal> {
         let context = Arc::clone(&self.context);
         let changed = self.context.writer.run(move || {
-            // The event loop reads the settings, so they are not locked during the write.
+            // Work on a copy, because holding the lock during the disk write would block the event
+            // loop.
             let current = context.settings().clone();
             let mut new = current.clone();
             change(&mut new);
@@ -307,13 +314,13 @@ impl Connection {
         let key = self.link.member_key().ok_or(CopyRefusal::NotOwner)?;
         if !self.is_listed() && !self.has_authority_key(key).await {
             let now = self.context.clock.now();
-            let before = self
+            let previous_refusal = self
                 .context
                 .feed
                 .lock()
                 .refused
                 .replace((now, host.to_owned(), key));
-            if before.is_none_or(|(.., refused)| refused != key) {
+            if previous_refusal.is_none_or(|(.., refused)| refused != key) {
                 tracing::warn!(%host, "a host may not be the standby; to allow it: muster master allow-standby {key}");
             }
             return Err(CopyRefusal::HostNotAllowed(key));
@@ -330,35 +337,37 @@ impl Connection {
         }
     }
 
-    /// Whether the peer's host is an allowed standby host, or has the same key as this host.
+    /// Returns whether the peer's host is an allowed standby host or has the same key as this host.
     fn is_listed(&self) -> bool {
         let key = self.link.member_key();
         key == self.context.own_key
             || key.is_some_and(|key| self.context.settings().standby_hosts.contains(&key))
     }
 
-    /// Whether both hosts have the federation's key, which gives all rights in every project.
+    /// Returns whether both this host and the peer's host hold the federation's authority key,
+    /// which grants all rights in every project.
     async fn has_authority_key(&self, key: Digest) -> bool {
         let dir = self.context.keys_dir.clone();
-        // An invited host has a certificate from the authority too.
-        let is_direct = move || match Keys::open(&dir) {
+        // Exclude invited hosts: the authority signs their certificates too, but they do not hold
+        // its key.
+        let is_not_invited = move || match Keys::open(&dir) {
             Ok(Keys::Authority(authority)) => authority
                 .members()
-                .is_ok_and(|all| all.iter().all(|member| member.key != key)),
+                .is_ok_and(|members| members.iter().all(|member| member.key != key)),
             Ok(Keys::Joined(_)) | Err(_) => false,
         };
-        self.link.host_key().is_none() && key_files::pool().run(is_direct).await.unwrap_or(false)
+        self.link.host_key().is_none() && key_files::pool().run(is_not_invited).await.unwrap_or(false)
     }
 
     async fn mirror(
         &self,
         host: String,
         position: Option<MirrorPosition>,
-        sending: &mut SendStream,
-        receiving: &mut RecvStream,
+        send_stream: &mut SendStream,
+        recv_stream: &mut RecvStream,
     ) -> Result<(), Failure> {
         let (context, link) = (&self.context, self.id);
-        let (orders, mut ordered) = mpsc::channel(super::primary::EVENTS_MAX);
+        let (orders, mut order_receiver) = mpsc::channel(super::primary::EVENTS_MAX);
         context
             .events
             .send(Event::Connected {
@@ -369,8 +378,8 @@ impl Connection {
             })
             .await
             .ok();
-        let (mirror, resumed) = match ordered.recv().await {
-            Some(Order::Send(mirror, resumed)) => (mirror, resumed),
+        let (mirror, resume_after) = match order_receiver.recv().await {
+            Some(Order::Send(mirror, resume_after)) => (mirror, resume_after),
             Some(Order::Refuse(refusal)) => return Err(Failure::Refused(refusal)),
             Some(Order::AskToTakeOver) | None => {
                 return Err(Failure::Refused(CopyRefusal::NotRecorded));
@@ -382,9 +391,9 @@ impl Connection {
             copy_epoch: context.copy_epoch,
             mirror,
         };
-        write_message(sending, &Reply::Mirror(start)).await?;
+        write_message(send_stream, &Reply::Mirror(start)).await?;
         let read_progress = async {
-            while let Ok(progress) = read_message(receiving).await {
+            while let Ok(progress) = read_message(recv_stream).await {
                 context
                     .events
                     .send(Event::Input(PrimaryInput::Progress(link, progress)))
@@ -394,20 +403,21 @@ impl Connection {
         };
         tokio::select! {
             () = read_progress => {}
-            _ = self.send_signals(sending, ordered) => {}
-            _ = self.send_items(resumed) => {}
+            _ = self.send_signals(send_stream, order_receiver) => {}
+            _ = self.send_items(resume_after) => {}
         }
         Err(Failure::Interrupted)
     }
 
-    /// Sends heartbeats until the mirror ends or the owner denies its host.
+    /// Sends heartbeats and take-over requests until mirroring ends or the owner removes the
+    /// standby's host from the allowed list.
     async fn send_signals(
         &self,
-        sending: &mut SendStream,
+        send_stream: &mut SendStream,
         mut orders: mpsc::Receiver<Order>,
     ) -> Result<(), TransferError> {
-        // Signals must not queue behind a large file.
-        sending.set_priority(1).ok();
+        // Raise the priority, so that signals do not queue behind a large file.
+        send_stream.set_priority(1).ok();
         let was_listed = self.is_listed();
         while self.is_listed() || !was_listed {
             let signal = match timeout(HEARTBEAT_INTERVAL, orders.recv()).await {
@@ -415,7 +425,7 @@ impl Connection {
                 Ok(Some(Order::AskToTakeOver)) => Signal::TakeOver,
                 Ok(Some(Order::Send(..) | Order::Refuse(_))) | Err(_) => Signal::Heartbeat,
             };
-            write_message(sending, &signal).await?;
+            write_message(send_stream, &signal).await?;
         }
         if was_listed && !self.is_listed() {
             self.context.feed.lock().is_standby_denied = true;
@@ -423,33 +433,33 @@ impl Connection {
         Ok(())
     }
 
-    async fn send_items(&self, resumed: Option<Lsn>) -> Result<(), TransferError> {
-        let (mut sending, mut receiving) = self
+    async fn send_items(&self, resume_after: Option<Lsn>) -> Result<(), TransferError> {
+        let (mut send_stream, mut recv_stream) = self
             .link
             .accept()
             .await
             .map_err(|_| TransferError::ConnectionLost)?;
-        let mut held = BTreeSet::new();
-        for _ in 0..stream::read_length(&mut receiving).await? {
+        let mut standby_digests = BTreeSet::new();
+        for _ in 0..stream::read_length(&mut recv_stream).await? {
             let mut digest = Digest([0; 32]);
-            stream::read_exact(&mut receiving, &mut digest.0).await?;
-            held.insert(digest);
+            stream::read_exact(&mut recv_stream, &mut digest.0).await?;
+            standby_digests.insert(digest);
         }
         let context = Arc::clone(&self.context);
-        let (output, send) = pipe::to_stream(&mut sending);
-        let (read, sent) = tokio::join!(
+        let (output, send) = pipe::to_stream(&mut send_stream);
+        let (read_result, send_result) = tokio::join!(
             async {
                 spawn_long("mirror", move || {
-                    sender::send_mirror(&context, resumed, held, output)
+                    sender::send_mirror(&context, resume_after, standby_digests, output)
                 })
                 .await?
             },
             send
         );
-        if let (Err(error), Ok(())) = (read, sent) {
+        if let (Err(error), Ok(())) = (read_result, send_result) {
             tracing::warn!(%error, "the state cannot be sent to the standby");
         }
-        sent
+        send_result
     }
 
     fn epoch(&self) -> Epoch {
@@ -463,7 +473,7 @@ fn add_key(keys: &mut Vec<Digest>, key: Digest) {
     }
 }
 
-/// Keeps the master from deleting files until it is dropped.
+/// A guard that prevents the master from deleting files while a backup runs.
 struct KeptFiles<'a>(&'a MirrorFeed);
 
 impl KeptFiles<'_> {
@@ -481,5 +491,6 @@ impl Drop for KeptFiles<'_> {
 
 /// The time that a peer has to send its request, and to read the last bytes of the answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time in which a standby or the catalog has to answer, also by TCP or after an election.
+/// Time limit for a standby or the catalog to answer. It allows for a fallback to TCP or a leader
+/// election.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);

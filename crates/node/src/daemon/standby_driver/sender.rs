@@ -1,5 +1,5 @@
-//! Serializes a running master's state as items: first a snapshot, then each change. All calls
-//! block.
+//! Sends a running master's state to a standby or backup as a stream of `CopyItem`s: first a
+//! snapshot and then, for a standby, each change. All calls block.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -18,7 +18,7 @@ use super::pipe::PipeWriter;
 use super::primary::PrimaryContext;
 use crate::daemon::state;
 
-/// Sends a backup. No file may be deleted meanwhile.
+/// Sends a backup. The caller must prevent file deletions until this returns.
 pub(super) fn send_backup(context: &PrimaryContext, output: PipeWriter) -> io::Result<()> {
     let mut sender = Sender::new(context, ItemWriter::hashing(output));
     sender.items.write(
@@ -32,20 +32,21 @@ pub(super) fn send_backup(context: &PrimaryContext, output: PipeWriter) -> io::R
     sender.items.finish()
 }
 
-/// Sends a mirror until the pipe is closed. The standby has the contents `held`, and the records up
-/// to `resumed` unless it needs a snapshot.
+/// Mirrors the state to a standby until the pipe closes. `peer_digests` lists the files that the
+/// standby already has. Continues after the record `resume_after`, or starts with a snapshot if
+/// that is `None`.
 pub(super) fn send_mirror(
     context: &PrimaryContext,
-    resumed: Option<Lsn>,
-    held: BTreeSet<Digest>,
+    resume_after: Option<Lsn>,
+    peer_digests: BTreeSet<Digest>,
     output: PipeWriter,
 ) -> io::Result<()> {
     let mut sender = Sender::new(context, ItemWriter::new(output));
-    let (last, held) = match resumed {
-        Some(last) => (last, held),
-        None => sender.send_snapshot(held)?,
+    let (last, peer_digests) = match resume_after {
+        Some(last) => (last, peer_digests),
+        None => sender.send_snapshot(peer_digests)?,
     };
-    sender.send_changes(Cursor::new(last, held), last)
+    sender.send_changes(Cursor::new(last, peer_digests), last)
 }
 
 struct Sender<'a> {
@@ -66,18 +67,20 @@ impl Sender<'_> {
         }
     }
 
-    /// Sends the store, the event log and the journal. Returns the last record, and the contents that the peer has then.
-    fn send_snapshot(&mut self, held: BTreeSet<Digest>) -> io::Result<(Lsn, BTreeSet<Digest>)> {
+    /// Sends the store, the event log and the journal. Returns the number of the last record, and
+    /// the digests of the files that the peer now has.
+    fn send_snapshot(&mut self, peer_digests: BTreeSet<Digest>) -> io::Result<(Lsn, BTreeSet<Digest>)> {
         let (records, last) = self.read_journal()?;
         self.send_settings()?;
-        // Contents that these records name, and that are gone by now, were released by a later record.
+        // It is safe to skip files that were deleted after the journal was read, because a later
+        // record has released them.
         let mut sent = BTreeSet::new();
         for stored in self.context.store.list() {
             let digest = match stored {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 stored => stored?.digest,
             };
-            if held.contains(&digest) || self.send_file(digest)? {
+            if peer_digests.contains(&digest) || self.send_file(digest)? {
                 sent.insert(digest);
             }
         }
@@ -86,7 +89,7 @@ impl Sender<'_> {
             self.items.write(&CopyItem::SnapshotRecord, &record)?;
         }
         self.items.write(&CopyItem::SnapshotEnd(last), &[])?;
-        for digest in held.difference(&sent) {
+        for digest in peer_digests.difference(&sent) {
             self.items.write(&CopyItem::Forget(*digest), &[])?;
         }
         Ok((last, sent))
@@ -97,8 +100,8 @@ impl Sender<'_> {
     fn read_journal(&self) -> io::Result<(Vec<Vec<u8>>, Lsn)> {
         let feed = &self.context.feed;
         let mut state = feed.lock();
-        let least = state.last.max(self.context.start_record);
-        while state.durable < least {
+        let required_lsn = state.last.max(self.context.start_record);
+        while state.durable < required_lsn {
             self.items.output.check_open()?;
             state = feed.wait(state, POLL_INTERVAL);
         }
@@ -108,11 +111,11 @@ impl Sender<'_> {
             let read = journal::read(&self.context.dir.join(state::JOURNAL_DIR))
                 .and_then(Iterator::collect::<Result<Vec<_>, _>>);
             match read.map(|records| (records.last().map(|(lsn, _)| *lsn), records)) {
-                Ok((Some(last), records)) if last >= least => {
+                Ok((Some(last), records)) if last >= required_lsn => {
                     return Ok((records.into_iter().map(|(_, bytes)| bytes).collect(), last));
                 }
                 Ok(_) => {}
-                Err(failed) => error = io::Error::other(failed),
+                Err(read_error) => error = io::Error::other(read_error),
             }
         }
         Err(error)
@@ -178,27 +181,27 @@ impl Sender<'_> {
             Err(ContentError::Absent { .. }) => return Ok(false),
             opened => opened.map_err(io::Error::other)?,
         };
-        let mut left = file.metadata()?.len();
+        let mut remaining = file.metadata()?.len();
         self.items.write(
             &CopyItem::File {
                 digest,
-                bytes: left,
+                bytes: remaining,
             },
             &[],
         )?;
         let mut hasher = blake3::Hasher::new();
-        let mut buffer = vec![0; left.min(CHUNK_BYTES as u64) as usize];
-        while left > 0 {
-            let part = &mut buffer[..left.min(CHUNK_BYTES as u64) as usize];
+        let mut buffer = vec![0; remaining.min(CHUNK_BYTES as u64) as usize];
+        while remaining > 0 {
+            let part = &mut buffer[..remaining.min(CHUNK_BYTES as u64) as usize];
             file.read_exact(part)?;
             hasher.update(part);
             self.items.write(&CopyItem::FilePart, part)?;
-            left -= part.len() as u64;
+            remaining -= part.len() as u64;
         }
         Ok(*hasher.finalize().as_bytes() == digest.0)
     }
 }
 
-/// The interval at which the event log and the settings are sent, and a closed pipe is noticed.
+/// How often to send event log and settings updates, and to check for a closed pipe.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const READ_TRIES: u32 = 5;

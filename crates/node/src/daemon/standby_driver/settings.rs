@@ -1,4 +1,6 @@
-//! The files that record a project's owner and the hosts that may run its standby.
+//! Loads and saves a project's settings in the master's state directory: its owner, the hosts that
+//! may run its standby, and the deputies, which are standby hosts whose users may act for the
+//! owner.
 
 use std::path::Path;
 use std::{fs, io};

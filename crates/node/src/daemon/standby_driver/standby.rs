@@ -23,7 +23,8 @@ use crate::daemon::master::{MasterStart, RELATIONS, load_identity, remove_stale_
 use crate::daemon::master_roles::RoleContext;
 use crate::daemon::{DaemonError, discovery, open_acceptor, report_ready, state};
 
-/// Returns the number under which the catalog has recorded this process as the primary, or none if it was told to stop.
+/// Runs the standby. After a promotion, returns the process number that the catalog has recorded
+/// for the new primary. Returns `None` on shutdown.
 pub(in crate::daemon) async fn run_standby(
     process: &mut RoleContext<'_>,
 ) -> Result<Option<u64>, DaemonError> {
@@ -45,15 +46,15 @@ pub(in crate::daemon) async fn run_standby(
         report_ready(common, &credentials, listener.as_ref())?,
         address,
     );
-    let (clock, number, copy) = (Clock::start(), state::random_number(), dir.copy());
+    let (clock, process_number, copy) = (Clock::start(), state::random_number(), dir.copy());
     let machine = Standby::new(
         clock.now(),
         options.project.clone(),
-        number,
+        process_number,
         copy.map(|(_, copy)| copy),
     );
     let dir = Arc::new(Mutex::new(dir));
-    let (events, received) = mpsc::channel(EVENTS_MAX);
+    let (events, event_receiver) = mpsc::channel(EVENTS_MAX);
     let mut tasks = Tasks::new();
     tasks.spawn("certificate", keep_renewed((*credentials).clone()));
     tasks.spawn("trusted keys", keep_exchanging((*credentials).clone()));
@@ -68,22 +69,23 @@ pub(in crate::daemon) async fn run_standby(
     };
     tasks.spawn("follower", follower.run());
     let is_promoted = tokio::select! {
-        () = drive(machine, clock, &catalog, copy.map(|(master, _)| master), received) => true,
+        () = drive(machine, clock, &catalog, copy.map(|(master, _)| master), event_receiver) => true,
         () = refuse_links(listener.as_mut()) => false,
         () = process.shutdown() => false,
     };
     tasks.stop().await;
-    // The thread that writes the mirror ends with its pipe.
+    // Wait for the writer thread to release the directory. It exits now that its pipe is closed.
     drop(dir.lock().await);
     if is_promoted {
         tracing::info!("the catalog has made this master the primary");
     } else {
         tracing::info!("shutting down");
-        // The primary goes on alone as soon as it sees the end of the connection.
+        // Allow time for the connection close to reach the primary, which then continues without a
+        // standby at once.
         sleep(HEARTBEAT_INTERVAL / 10).await;
     }
     catalog.close().await;
-    Ok(is_promoted.then_some(number))
+    Ok(is_promoted.then_some(process_number))
 }
 
 /// Drives the state machine until it is promoted.
@@ -94,13 +96,13 @@ async fn drive(
     mut master: Option<MasterId>,
     mut events: mpsc::Receiver<FollowerEvent>,
 ) {
-    let (answers, mut answered) = mpsc::channel(1);
+    let (answers, mut answer_receiver) = mpsc::channel(1);
     let (mut calls, mut outputs) = (Tasks::new(), Vec::new());
     loop {
         let pause = machine.deadline().map_or(HEARTBEAT_INTERVAL, |due| {
             clock.until(due.at).min(HEARTBEAT_INTERVAL)
         });
-        let before = clock.now();
+        let wait_start = clock.now();
         let input = tokio::select! {
             // If this process was paused, handle queued heartbeats before the timer.
             biased;
@@ -112,10 +114,10 @@ async fn drive(
                     StandbyInput::Installed(copy)
                 }
             },
-            Some(answer) = answered.recv() => StandbyInput::Catalog(answer),
+            Some(answer) = answer_receiver.recv() => StandbyInput::Catalog(answer),
             () = sleep(pause) => StandbyInput::Tick,
         };
-        if clock.now().since(before) > SLEEP_MIN {
+        if clock.now().since(wait_start) > SLEEP_MIN {
             machine.handle(clock.now(), StandbyInput::WokeUp, &mut outputs);
         }
         machine.handle(clock.now(), input, &mut outputs);
@@ -135,7 +137,7 @@ async fn drive(
     }
 }
 
-/// Closes each connection, so that its peer looks for the primary.
+/// Closes every incoming connection, so that the peer looks for the primary instead.
 async fn refuse_links(listener: Option<&mut Listener>) {
     let Some(listener) = listener else {
         return std::future::pending().await;
@@ -146,5 +148,5 @@ async fn refuse_links(listener: Option<&mut Listener>) {
 }
 
 const EVENTS_MAX: usize = 16;
-/// A longer wait for one input means that this process was suspended.
+/// If one wait for input takes longer than this, the process must have been suspended.
 const SLEEP_MIN: Span = Span::secs(10);

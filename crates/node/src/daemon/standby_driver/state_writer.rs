@@ -1,4 +1,5 @@
-//! Writes the items of a mirror or a backup to a state directory. All calls block.
+//! Rebuilds a master's state directory from the `CopyItem`s that a primary sends or a backup
+//! contains. All calls block.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -19,23 +20,24 @@ use crate::daemon::compacting_journal::CompactingJournal;
 use crate::daemon::{DaemonError, event_log, state};
 use crate::driver::JournalBackend;
 
-/// A state directory that is locked for writing. It holds a whole state, or none, at every moment.
+/// A state directory that is locked for writing. It always holds either a complete state or no
+/// state.
 pub(super) struct StateWriter {
     pub dir: PathBuf,
     pub store: Arc<ContentStore>,
     journal: CompactingJournal<DurableState>,
     /// The last record that was appended.
     last: Lsn,
-    /// The records of a snapshot that is arriving.
+    /// The records received so far for an incomplete snapshot.
     snapshot: Vec<Vec<u8>>,
-    /// An event log that is arriving.
+    /// A replacement event log that is still being received.
     new_log: Option<File>,
-    /// The files that the records since the last commit name.
+    /// The files referenced by records appended since the last commit.
     unsynced: BTreeSet<Digest>,
 }
 
 impl StateWriter {
-    /// Opens a state directory, and returns the state that it has.
+    /// Opens a state directory, and also returns the state in its journal.
     pub fn open(dir: &Path) -> Result<(StateWriter, DurableState), DaemonError> {
         let opened = state::open_journal::<MasterEvent>(dir)?;
         let writer = StateWriter {
@@ -55,12 +57,12 @@ impl StateWriter {
         Ok((writer, DurableState::of(&opened.events)))
     }
 
-    /// Drops what an earlier connection has left incomplete.
+    /// Discards any incomplete snapshot or event log from an earlier connection.
     pub fn reset(&mut self) {
         (self.snapshot, self.new_log) = (Vec::new(), None);
     }
 
-    /// Stores an item. The parts of a file are read from `items`, and reported to `on_part`.
+    /// Stores an item. For a file, reads its chunks from `items` and calls `on_part` for each.
     pub fn apply(
         &mut self,
         item: CopyItem,
@@ -84,7 +86,8 @@ impl StateWriter {
             CopyItem::LogPart => match &mut self.new_log {
                 Some(file) => file.write_all(&payload),
                 None => {
-                    // A line must not reach the disk before its journal record.
+                    // Commit first, because a log line must not reach the disk before its journal
+                    // record.
                     self.commit()?;
                     OpenOptions::new()
                         .append(true)
@@ -112,13 +115,14 @@ impl StateWriter {
         }
     }
 
-    /// Makes all records durable, and returns the last one.
+    /// Makes all records durable, and returns the number of the last record.
     pub fn commit(&mut self) -> io::Result<Lsn> {
         self.store.make_durable(&self.unsynced)?;
         self.unsynced.clear();
         self.journal.commit().map_err(io::Error::other)?;
         self.journal.maintain();
-        // A former primary still has segments. After a failure, the next commit tries again.
+        // Compact the store, because a former primary still has segments of packed small files. If
+        // this fails, the next commit tries again.
         self.store.compact(CompactionNeed::Periodic).ok();
         Ok(self.journal.durable())
     }
@@ -168,7 +172,8 @@ impl StateWriter {
     }
 }
 
-/// Refuses a record with which no master of this release could start.
+/// Decodes a record. A record that fails here must not be stored, because this release could not
+/// start from it.
 fn check_record(bytes: &[u8]) -> io::Result<MasterEvent> {
     MasterEvent::decode(bytes).map_err(io::Error::other)
 }

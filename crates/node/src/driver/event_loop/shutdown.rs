@@ -1,4 +1,4 @@
-//! Ends the event loop once the state machine is drained, or its time is up.
+//! Stops the event loop once the state machine has drained or the drain timeout has expired.
 
 use std::time::Duration;
 
@@ -28,13 +28,14 @@ impl<M, L, E, C, H> Driver<M, L, E, C, H> {
             self.links.close_after_flush(link, CloseCode::Leaving);
         }
         self.shutdown.shutting_down.send_replace(true);
-        // Events are still received, so that no reader waits for the loop when it should be closing.
+        // Keep draining events, so that no link reader blocks on a full channel while it should be
+        // closing.
         let drain = async { while self.inputs.events.recv().await.is_some() {} };
         let close = async {
             // Peers that are still receiving their last frames get the rest of the drain time.
             let (deadline, now) = (self.shutdown.deadline, self.clock.now());
-            let rest = Duration::from_micros(deadline.map_or(0, |end| end.since(now).0));
-            timeout(rest, self.shutdown.open_links.closed()).await.ok();
+            let remaining = Duration::from_micros(deadline.map_or(0, |end| end.since(now).0));
+            timeout(remaining, self.shutdown.open_links.closed()).await.ok();
             timeout(CLOSE_TIMEOUT, self.link_tasks.join()).await.ok();
         };
         tokio::select! {
@@ -54,8 +55,8 @@ impl<M, L, E, C, H> Driver<M, L, E, C, H> {
     }
 }
 
-/// The time that a process that shuts down waits for its peers.
+/// How long shutdown waits for the link tasks to finish.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long shutdown waits for the journal. With a drain timeout of 8 seconds, the process exits
-/// within 10 seconds (D2).
+/// within 10 seconds of SIGTERM (guarantee D2).
 const JOURNAL_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
