@@ -1,8 +1,9 @@
-//! Tracks the batch system's limit on the number of jobs.
+//! Infers the batch system's limit on the number of jobs, called the ceiling.
 //!
-//! Sites limit the jobs per user. A rejection while the pool has other jobs therefore does not
-//! pause the pool. The pool keeps replacing jobs that end. It also tries one additional job
-//! periodically, and whenever a job starts or ends.
+//! Sites often limit the number of jobs per user. If a job is rejected while the pool has other
+//! jobs, the pool therefore assumes that it has hit this limit, and does not pause. It keeps
+//! replacing jobs that end. It also tries one additional job periodically, and whenever a job
+//! starts or ends.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,8 @@ pub(crate) struct Ceiling {
 }
 
 impl Pool {
-    /// Explains why the pool is below its job limit, if the batch system rejects further jobs.
+    /// Returns a status message if the pool is not growing because the batch system rejects further
+    /// jobs.
     pub fn ceiling_note(&self, now: WallMs) -> Option<String> {
         let is_reached =
             |ceiling: &&Ceiling| ceiling.hold.is_on(now) && self.jobs.len() >= ceiling.jobs;
@@ -41,13 +43,13 @@ impl Pool {
     /// A full pool reports 1, because it can replace a worker that does not fit the waiting tasks.
     pub fn room(&self, now: WallMs, definition: &Definition) -> u32 {
         let jobs = u32::try_from(self.jobs_max(now, definition)).unwrap_or(u32::MAX);
-        let most = if self.ceiling.is_some() {
+        let max_workers = if self.ceiling.is_some() {
             jobs.saturating_mul(definition.workers_per_job())
         } else {
             definition.max_workers
         };
-        let room = most.saturating_sub(self.jobs.values().map(Job::connected_workers).sum());
-        room.max((!self.jobs.is_empty()).into())
+        let available = max_workers.saturating_sub(self.jobs.values().map(Job::connected_workers).sum());
+        available.max((!self.jobs.is_empty()).into())
     }
 
     /// Returns the size that the pool may reach with at most `jobs_max` jobs.
@@ -66,26 +68,28 @@ impl Pool {
         }
     }
 
-    /// Treats a rejection as a job limit and returns true, unless the job itself may be the cause.
+    /// Records a rejection as a job limit and returns `true`. Returns `false` if something about
+    /// the job itself may have caused the rejection.
     pub(crate) fn note_ceiling(
         &mut self,
         now: WallMs,
         definition: &Definition,
-        refused: &Job,
+        refused_job: &Job,
         reason: &str,
     ) -> bool {
         let accepted = || self.jobs.values().filter(|job| job.id.is_some());
-        let is_usual = refused.excluded.is_empty()
-            && (refused.request() == JobRequest::smallest(definition)
-                || accepted().any(|job| job.request() == refused.request()));
+        let is_proven_request = refused_job.excluded.is_empty()
+            && (refused_job.request() == JobRequest::smallest(definition)
+                || accepted().any(|job| job.request() == refused_job.request()));
         let is_working = self.ceiling.is_some() || accepted().any(|job| job.has_connected);
         let jobs = accepted().count();
-        if jobs == 0 || !(BatchSystem::is_job_limit(reason) || is_usual && is_working) {
+        if jobs == 0 || !(BatchSystem::is_job_limit(reason) || is_proven_request && is_working) {
             return false;
         }
         let ceiling = self.ceiling.get_or_insert_default();
         ceiling.jobs = jobs;
-        // Jobs that were submitted together are refused together.
+        // Extend the back-off only once, because jobs that were submitted together are all rejected
+        // together.
         if !ceiling.hold.is_on(now) {
             ceiling.hold.postpone(now, reason);
         }
@@ -99,7 +103,7 @@ impl Pool {
         }
     }
 
-    /// Forgets a ceiling that the batch system has let the pool exceed.
+    /// Clears the ceiling once the batch system has accepted more jobs than it allows.
     pub(crate) fn check_ceiling(&mut self) {
         let accepted = self.jobs.values().filter(|job| job.id.is_some()).count();
         self.ceiling.take_if(|ceiling| accepted > ceiling.jobs);

@@ -1,4 +1,5 @@
-//! The user's configuration of a pool.
+//! The user's configuration of a pool: a set of batch jobs, SSH hosts or cloud instances on which
+//! workers are started.
 
 use std::collections::BTreeMap;
 
@@ -13,72 +14,75 @@ pub struct Definition {
     pub name: String,
     /// Distinguishes this pool's jobs from the jobs of an earlier pool with the same name.
     pub id: String,
-    /// Where its workers run.
+    /// Where the pool's workers run.
     pub system: BatchSystem,
     /// If set, the workers run only this person's tasks.
     #[serde(default)]
     pub person: Option<String>,
-    /// The options of `muster worker` that limit the files which tasks can reach.
+    /// `muster worker` options that restrict which files tasks can access.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub protection: Vec<String>,
-    /// The option of `muster worker` that says when tasks get an overlay, unless it is the default.
+    /// The `muster worker` option that controls overlay mounts. `None` uses the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<String>,
-    /// Further options of `muster worker`, which a factory sets.
+    /// Additional `muster worker` options. Set by a factory, which runs a pool directly for a
+    /// master.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub worker_options: Vec<String>,
     /// The features that the workers offer to tasks.
     #[serde(default)]
     pub features: Vec<String>,
-    /// The counted resources of each worker.
+    /// Countable resources, such as licences, that each worker offers.
     #[serde(default, skip_serializing_if = "Counted::is_empty")]
     pub counted: Counted,
-    /// The nodes of each job, if a job starts a worker on each of its nodes.
+    /// Number of nodes per job, for multi-node jobs that start one worker on each node.
     #[serde(default)]
     pub nodes: Option<u32>,
-    /// Whether `nodes` comes from the batch system options, which then also specify the cores.
+    /// Whether `nodes` was parsed from `options`, which then also specify the cores.
     #[serde(default)]
     pub has_nodes_of_options: bool,
-    /// What a job asks for on each whole node, if the batch system needs to be told.
+    /// The resources to request on each node, for batch systems that need an explicit size for a
+    /// whole node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_size: Option<Resources>,
     /// The minimum number of workers, kept even if no tasks wait.
     pub min_workers: u32,
     /// The maximum number of workers, counting queued jobs and jobs in an unknown state.
     pub max_workers: u32,
-    /// Jobs that may wait in the batch queue until a worker has connected.
+    /// Maximum number of queued jobs until the first worker has connected.
     pub backlog: u32,
-    /// The time after which a job that has not started is cancelled.
+    /// How long a job may stay queued before it is cancelled.
     pub queue_time_ms: u64,
-    /// The time limit of a job.
+    /// The wall-time limit of each job.
     pub time_limit_ms: Option<u64>,
-    /// Without `time_limit_ms`, whether a job always requests its task's time limit. Otherwise it
-    /// does so only if the default is too short.
+    /// Only applies without `time_limit_ms`. If true, every job requests a time limit based on its
+    /// task's limit. If false, a job does so only when the batch system's default is too short.
     #[serde(default)]
     pub asks_for_time: bool,
-    /// The time without a task after which a worker leaves.
+    /// How long a worker stays without a task before it exits.
     pub idle_ms: u64,
     /// Whether the user has explicitly set `idle_ms` to its default.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_idle_timeout: bool,
-    /// Cores of a worker, in thousandths. By default as many as a waiting task needs, or all cores
-    /// of the host.
+    /// Cores per worker, in thousandths. Defaults to what a waiting task needs, or to all of the
+    /// host's cores.
     pub cores_milli: Option<u32>,
-    /// Memory of a worker. By default as much as waiting tasks ask for.
+    /// Memory per worker. Defaults to what the waiting tasks request.
     pub memory_bytes: Option<u64>,
-    /// GPUs of a worker. By default as many as a waiting task needs.
+    /// GPUs per worker. Defaults to what a waiting task needs.
     pub gpus: Option<u32>,
-    /// Disk of a worker.
+    /// Disk space per worker.
     #[serde(default)]
     pub disk_bytes: Option<u64>,
-    /// Whether the batch system is never asked for memory.
+    /// Whether to leave memory out of job requests.
     pub no_memory: bool,
-    /// A shell command before the worker starts.
+    /// A shell command to run before the worker starts.
     pub prolog: Option<String>,
-    /// Whether a failure of the prolog ends the job. Pools of wire version 8 only warn.
+    /// Whether a failed prolog ends the job. False for pools created by older releases (wire
+    /// version 8), which only warn.
     #[serde(default)]
     pub checks_prolog: bool,
-    /// A shell command after the worker has ended.
+    /// A shell command to run after the worker exits.
     pub epilog: Option<String>,
     /// A command that wraps the worker, for example a container runtime.
     pub wrap: Option<String>,
@@ -86,16 +90,18 @@ pub struct Definition {
     pub options: Vec<String>,
     /// Variables that the batch system's commands need, saved from the shell that defined the pool.
     pub environment: BTreeMap<String, String>,
-    /// A directory that the nodes see, for the scripts and outputs of jobs. By default they are in the pool's directory.
+    /// A directory for job scripts and output that compute nodes can access. Defaults to the pool's
+    /// directory.
     pub job_dir: Option<String>,
-    /// The directory for the caches and sandboxes of its workers, which may name variables of the job.
+    /// The directory for workers' caches and sandboxes. It may refer to the job's environment
+    /// variables.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scratch: Option<String>,
     /// The address at which workers find the foreman.
     pub parent: Option<String>,
     /// The state that the user has requested.
     pub desired: Desired,
-    /// How often the user has resumed the pool.
+    /// How many times the user has resumed the pool.
     pub resumed: u32,
 }
 
@@ -117,11 +123,11 @@ pub enum BatchSystem {
     },
     /// This host.
     Local,
-    /// Another system, by commands with `{}` placeholders.
+    /// Any other batch system, driven by shell commands with `{}` placeholders.
     Command {
-        /// Submits `{script}` and prints the job's number.
+        /// Submits `{script}` and prints the job id.
         submit: String,
-        /// Prints a line with the name or the number of each job.
+        /// Prints one line per job, containing its name or id.
         list: String,
         /// Cancels the job `{id}`.
         cancel: String,
@@ -203,12 +209,13 @@ impl Definition {
         self.nodes.unwrap_or(1).max(1)
     }
 
-    /// Returns the time without a foreman after which an instance ends, even if it runs tasks.
+    /// Returns how long an EC2 instance survives without a foreman, even if it is running tasks.
     pub(crate) fn parent_timeout_ms(&self) -> u64 {
         self.idle_ms.saturating_mul(3).max(PARENT_TIMEOUT_MIN_MS)
     }
 
-    /// Whether the user has chosen the idle timeout. Pools of earlier releases record only its value.
+    /// Returns whether the user set the idle timeout. Older releases did not store the flag, so any
+    /// non-default value counts too.
     pub fn has_own_idle_timeout(&self) -> bool {
         self.has_idle_timeout || self.idle_ms != IDLE_DEFAULT_MS
     }
@@ -218,12 +225,13 @@ impl Definition {
         format!("muster-{}-{}-", self.name, self.id)
     }
 
-    /// Returns the name of a job, which is also that of its worker. `muster_proto::wire::pool_of_worker` reads it.
+    /// Returns a job's name, which is also its worker's name. `muster_proto::wire::pool_of_worker`
+    /// parses this format.
     pub fn job_name(&self, number: u64) -> String {
         format!("{}{number}", self.job_prefix())
     }
 
-    /// Returns the job with this name, if it is one of this pool.
+    /// Extracts the job number from `name`, or returns `None` if the job belongs to another pool.
     pub fn job_number(&self, name: &str) -> Option<u64> {
         name.strip_prefix(&self.job_prefix())?.parse().ok()
     }
@@ -241,7 +249,7 @@ impl BatchSystem {
 
 /// The default for `max_workers`, small enough not to disturb a shared cluster.
 const MAX_WORKERS: u32 = 10;
-/// Longer than the restart of a foreman.
+/// Lower bound for `parent_timeout_ms`, long enough for a foreman to restart.
 const PARENT_TIMEOUT_MIN_MS: u64 = 30_000;
-/// The idle timeout of a pool whose user has chosen none.
+/// The default for `idle_ms`.
 pub const IDLE_DEFAULT_MS: u64 = 300_000;

@@ -1,10 +1,11 @@
-//! Job events for a pool's event log, from which the use of each job's time is computed.
+//! Events in the life of a pool's batch jobs. They are written to the pool's event log, and used to
+//! total how the jobs' time was spent.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{JobTime, Pool, WallMs};
 
-/// A change of a job.
+/// A change in a job's state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobEvent {
     /// When the pool noticed the change.
@@ -27,12 +28,12 @@ pub enum JobChange {
     Disconnected,
     /// The submission was rejected, so the job does not exist.
     Refused {
-        /// What the batch system said.
+        /// The batch system's error message.
         reason: String,
     },
     /// The job has ended.
     Ended {
-        /// What the batch system said.
+        /// The reason that the batch system gave, if any.
         reason: String,
         /// How the job's time was spent.
         time: JobTime,
@@ -57,7 +58,8 @@ impl Pool {
 }
 
 impl JobTime {
-    /// Adds what a change says about the time of ended jobs.
+    /// Updates this total for ended jobs: adds an ended job's time, and subtracts it again if the
+    /// job reappears.
     pub fn apply(&mut self, change: &JobChange) {
         match change {
             JobChange::Ended { time, .. } => self.add(time),

@@ -1,4 +1,4 @@
-//! Keeps jobs away from the hosts that their tasks exclude.
+//! Keeps a pool's jobs off the hosts that the waiting tasks exclude.
 //!
 //! A pool skips the excluded hosts that it knows by name, and asks the batch system to skip them
 //! too. This is not always enough, because ssh may use another name for a host and some systems
@@ -16,9 +16,9 @@ use crate::{Definition, Job, Pool, WallMs};
 /// A host exclusion list that the pool's jobs have failed to satisfy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UnservedExclusion {
-    /// The names that the tasks exclude.
+    /// The host names that the tasks exclude.
     names: Vec<String>,
-    /// The host of the jobs, if the pool chooses hosts.
+    /// The host that the jobs ran on, for SSH and local pools.
     host: Option<String>,
     /// The jobs whose workers stayed idle.
     idle_jobs: BTreeSet<u64>,
@@ -36,25 +36,25 @@ impl Pool {
         waiting: &[WaitingTasks],
     ) {
         self.unserved.retain(|exclusion| now < exclusion.until_ms);
-        let patience_ms = (definition.idle_ms / 3).clamp(IDLE_MIN_MS, IDLE_MAX_MS);
+        let idle_threshold_ms = (definition.idle_ms / 3).clamp(IDLE_MIN_MS, IDLE_MAX_MS);
         for number in Vec::from_iter(self.jobs.keys().copied()) {
             let job = &self.jobs[&number];
             let is_idle = job.connected_ms.is_some() && job.live.idle_since_ms.is_some();
-            let is_passed_over = |tasks: &&WaitingTasks| {
+            let would_fit = |tasks: &&WaitingTasks| {
                 let mut copy = [(*tasks).clone()];
                 self.take(now, definition, job, 1, &mut copy) > 0
             };
-            let excluding = waiting
+            let groups_with_exclusions = waiting
                 .iter()
                 .filter(|tasks| is_idle && !tasks.excluded.is_empty());
-            let kinds = Vec::from_iter(excluding.filter(is_passed_over));
-            let since = (!kinds.is_empty()).then(|| job.live.passed_over_ms.unwrap_or(now));
+            let fitting_groups = Vec::from_iter(groups_with_exclusions.filter(would_fit));
+            let since = (!fitting_groups.is_empty()).then(|| job.live.passed_over_ms.unwrap_or(now));
             let host = job.host.clone();
-            if since.is_some_and(|since| since + patience_ms <= now) {
-                for tasks in kinds {
-                    let known = self.unserved_entry(&tasks.excluded, host.as_deref());
-                    known.idle_jobs.insert(number);
-                    known.until_ms = now + IDLE_LIFE_MS;
+            if since.is_some_and(|since| since + idle_threshold_ms <= now) {
+                for tasks in fitting_groups {
+                    let entry = self.unserved_entry(&tasks.excluded, host.as_deref());
+                    entry.idle_jobs.insert(number);
+                    entry.until_ms = now + IDLE_LIFE_MS;
                 }
             }
             if let Some(job) = self.jobs.get_mut(&number) {
@@ -63,36 +63,38 @@ impl Pool {
         }
     }
 
-    /// Notes that the batch system has refused a job which excludes hosts: it may have no others.
+    /// Records that the batch system refused a job with host exclusions, perhaps because no other
+    /// hosts exist.
     pub(crate) fn note_refused_exclusion(&mut self, now: WallMs, job: &Job, reason: &str) {
-        let known = self.unserved_entry(&job.excluded, None);
-        known.refusal = Some(reason.to_owned());
-        known.until_ms = now + REFUSAL_LIFE_MS;
+        let entry = self.unserved_entry(&job.excluded, None);
+        entry.refusal = Some(reason.to_owned());
+        entry.until_ms = now + REFUSAL_LIFE_MS;
     }
 
-    /// Returns why a new worker on `host`, or where the batch system puts it, would not get these
-    /// tasks.
+    /// Returns why the exclusions of `tasks` rule out a new worker on `host`, if they do. `host` is
+    /// `None` if the batch system chooses the host.
     pub(crate) fn exclusion(&self, host: Option<&str>, tasks: &WaitingTasks) -> Option<String> {
         let names = || tasks.excluded.join(", ");
         let is_named = host.is_some_and(|host| self.has_host(&tasks.excluded, host));
-        let known = || {
+        let matching = || {
             self.unserved_for(tasks)
                 .filter(|exclusion| exclusion.host.as_deref() == host)
         };
-        // The batch system may choose another host for the second job.
+        // Require two idle jobs if the batch system chooses hosts, because the second job may land
+        // on a different host.
         let is_idle =
-            known().any(|exclusion| exclusion.host.is_some() || exclusion.idle_jobs.len() > 1);
+            matching().any(|exclusion| exclusion.host.is_some() || exclusion.idle_jobs.len() > 1);
         if is_named || is_idle {
             return Some(format!(
                 "tasks are kept away from {}, and its workers start on no other host",
                 names()
             ));
         }
-        let refusal = known().find_map(|exclusion| exclusion.refusal.as_ref())?;
+        let refusal = matching().find_map(|exclusion| exclusion.refusal.as_ref())?;
         Some(format!("a job without {} was refused: {refusal}", names()))
     }
 
-    /// Whether the worker of a job is on a host that these tasks exclude, as far as is known.
+    /// Returns whether `job` is known to run on a host that `tasks` exclude.
     pub(crate) fn is_excluded(&self, job: &Job, tasks: &WaitingTasks) -> bool {
         let is_match = |number: &u64| {
             self.jobs
@@ -116,7 +118,7 @@ impl Pool {
         let is_match = |exclusion: &UnservedExclusion| {
             exclusion.names == names && exclusion.host.as_deref() == host
         };
-        let at = self.unserved.iter().position(is_match).unwrap_or_else(|| {
+        let index = self.unserved.iter().position(is_match).unwrap_or_else(|| {
             if self.unserved.len() == UNSERVED_MAX {
                 self.unserved.remove(0);
             }
@@ -129,20 +131,21 @@ impl Pool {
             });
             self.unserved.len() - 1
         });
-        &mut self.unserved[at]
+        &mut self.unserved[index]
     }
 
-    /// Whether one of the names is that of a host of the pool, which may be given as `USER@HOST`.
+    /// Returns whether any of `names` refers to the pool's host `host`, which may have the form
+    /// `USER@HOST`.
     pub(crate) fn has_host<'a>(
         &self,
         names: impl IntoIterator<Item = &'a String>,
         host: &str,
     ) -> bool {
-        let bare = match host.rsplit('@').next().unwrap_or(host) {
+        let host_name = match host.rsplit('@').next().unwrap_or(host) {
             "localhost" => &self.own_host,
-            bare => bare,
+            host_name => host_name,
         };
-        (names.into_iter()).any(|name| name == host || names_host(name, bare))
+        (names.into_iter()).any(|name| name == host || names_host(name, host_name))
     }
 }
 

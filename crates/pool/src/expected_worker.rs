@@ -1,5 +1,5 @@
-//! Predicts what the worker of a job will offer: by what the job asks for, and by what the workers
-//! of earlier jobs have offered.
+//! Predicts the resources, features and time that a batch job's worker will offer. The prediction
+//! uses the job's request and samples of what earlier jobs' workers actually offered.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{BatchSystem, Definition, JobRequest, Pool, WallMs};
 
-/// What the worker of a job has offered.
+/// What one job requested, and what its worker then offered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sample {
     job: u64,
@@ -26,12 +26,13 @@ pub(crate) struct Sample {
 #[derive(Debug)]
 pub(crate) struct ExpectedWorker {
     pub limits: WorkerLimits,
-    /// Whether a limit that the tasks depend on is unknown, and assumed to suffice.
+    /// Whether the prediction assumes that an unknown limit is sufficient for the tasks.
     pub is_guess: bool,
 }
 
 impl Pool {
-    /// Learns from what the workers of jobs have offered. `samples` has the names of the jobs.
+    /// Records what connected workers offer. `samples` pairs each job name with its worker's
+    /// limits.
     pub fn learn(
         &mut self,
         now: WallMs,
@@ -47,7 +48,8 @@ impl Pool {
             if let Some(known) = self.samples.iter_mut().find(|sample| sample.job == number) {
                 known.limits.unseen_places.clone_from(&limits.unseen_places);
             }
-            // A worker that has waited for its foreman has less time than a new one.
+            // Sample each job once. Skip a job that ran while the foreman was unreachable, because
+            // its worker has less time left than a new worker would.
             let Some(job) = self
                 .jobs
                 .get_mut(&number)
@@ -63,42 +65,42 @@ impl Pool {
                 request: job.request(),
                 limits: limits.clone(),
             };
-            let most = if sample.host.is_some() {
+            let samples_max = if sample.host.is_some() {
                 1
             } else {
                 SAMPLES_MAX
             };
-            let alike = Vec::from_iter(
-                (0..self.samples.len()).filter(|at| self.samples[*at].host == sample.host),
+            let same_host = Vec::from_iter(
+                (0..self.samples.len()).filter(|index| self.samples[*index].host == sample.host),
             );
             if definition.system.has_whole_hosts() {
                 // A worker offers only the GPUs that no other worker on its host has claimed, so
                 // keep the maximum.
-                let known = alike.iter().map(|at| self.samples[*at].limits.shape.gpus);
+                let known = same_host.iter().map(|index| self.samples[*index].limits.shape.gpus);
                 sample.limits.shape.gpus = known.fold(sample.limits.shape.gpus, u32::max);
             }
-            if alike.len() >= most {
-                self.samples.remove(alike[0]);
+            if same_host.len() >= samples_max {
+                self.samples.remove(same_host[0]);
             }
             self.samples.push(sample);
         }
     }
 
-    /// Returns how many of these tasks a job's cores or GPUs can serve, if the user's options or the
-    /// batch system give it more of them than one task needs.
+    /// Returns how many of `tasks` one job can run at once. This exceeds 1 if the user's options or
+    /// the batch system give a job more cores or GPUs than one task needs.
     pub(crate) fn tasks_per_job(&self, definition: &Definition, tasks: &WaitingTasks) -> u64 {
-        let unasked = |of: fn(&Resources) -> u32| {
+        let granted_beyond_request = |resource: fn(&Resources) -> u32| {
             let larger = self
                 .samples
                 .iter()
-                .filter(|sample| of(&sample.limits.shape) > of(&sample.request.shape));
-            larger.map(|sample| of(&sample.limits.shape)).min()
+                .filter(|sample| resource(&sample.limits.shape) > resource(&sample.request.shape));
+            larger.map(|sample| resource(&sample.limits.shape)).min()
         };
         let (task, cores) = (
             tasks.resources,
             definition
                 .cores_milli
-                .or_else(|| unasked(|shape| shape.cores_milli))
+                .or_else(|| granted_beyond_request(|shape| shape.cores_milli))
                 .or_else(|| Some(definition.job_shape().cores?.saturating_mul(1_000))),
         );
         let by_cores = cores.and_then(|cores| cores.checked_div(task.cores_milli));
@@ -107,10 +109,10 @@ impl Pool {
         }
         let gpus = definition
             .gpus
-            .or_else(|| unasked(|shape| shape.gpus))
+            .or_else(|| granted_beyond_request(|shape| shape.gpus))
             .or_else(|| definition.job_shape().gpus);
-        let sharing = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu()).min(tasks.count);
-        let by_gpus = u64::from(gpus.unwrap_or(0) / task.gpus) * sharing;
+        let tasks_per_gpu = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu()).min(tasks.count);
+        let by_gpus = u64::from(gpus.unwrap_or(0) / task.gpus) * tasks_per_gpu;
         let has_fixed_cores =
             definition.cores_milli.is_some() || definition.job_shape().fixes_cores;
         by_gpus
@@ -122,7 +124,8 @@ impl Pool {
             .max(1)
     }
 
-    /// Predicts the worker of a job on `host`, or on a node that the batch system chooses.
+    /// Predicts the limits of a worker on `host`, or on a node that the batch system chooses if
+    /// `host` is `None`.
     pub(crate) fn expect(
         &self,
         definition: &Definition,
@@ -167,11 +170,11 @@ struct Prediction<'a> {
 }
 
 impl Prediction<'_> {
-    fn shape(&mut self, usual_slots: u32) -> Resources {
-        let (task, asked) = (self.tasks.resources, self.request.shape);
+    fn shape(&mut self, typical_slots: u32) -> Resources {
+        let (task, requested) = (self.tasks.resources, self.request.shape);
         let cores = self.amount(|shape| shape.cores_milli.into());
         let memory = self.amount(|shape| shape.memory_bytes);
-        let has_no_gpus = asked.gpus == 0
+        let has_no_gpus = requested.gpus == 0
             && (self.definition.gpus.is_some() || !self.definition.job_shape().fixes_gpus);
         let gpus = if has_no_gpus {
             Some(0)
@@ -182,51 +185,52 @@ impl Prediction<'_> {
             && (task.cores_milli > 1_000 || self.definition.nodes.is_some())
             || memory.is_none() && task.memory_bytes > 0
             || gpus.is_none() && task.gpus > 0;
-        let narrow = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
+        let to_u32 = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
         Resources {
             cores_milli: cores.map_or(
                 task.cores_milli
-                    .max(usual_slots.max(1).saturating_mul(1_000)),
-                narrow,
+                    .max(typical_slots.max(1).saturating_mul(1_000)),
+                to_u32,
             ),
-            gpus: gpus.map_or(u32::MAX, narrow),
+            gpus: gpus.map_or(u32::MAX, to_u32),
             memory_bytes: memory.unwrap_or(u64::MAX),
-            disk_bytes: if asked.disk_bytes == 0 {
+            disk_bytes: if requested.disk_bytes == 0 {
                 WORKER_DISK_BYTES
             } else {
-                asked.disk_bytes
+                requested.disk_bytes
             },
         }
     }
 
-    /// Returns the largest amount of a resource that was granted for a similar request, or else the
-    /// requested amount. The batch system's defaults may depend on the cores.
-    fn amount(&self, of: fn(&Resources) -> u64) -> Option<u64> {
-        let (asked, cores) = (of(&self.request.shape), self.request.shape.cores_milli);
-        let is_alike = |sample: &&&Sample| {
-            of(&sample.request.shape) == asked
-                && (asked > 0 || sample.request.shape.cores_milli == cores)
+    /// Returns the largest amount of a resource that a similar request was granted, or else the
+    /// requested amount. If nothing was requested, the cores must match too, because the batch
+    /// system's defaults may depend on them.
+    fn amount(&self, resource: fn(&Resources) -> u64) -> Option<u64> {
+        let (requested, cores) = (resource(&self.request.shape), self.request.shape.cores_milli);
+        let is_similar = |sample: &&&Sample| {
+            resource(&sample.request.shape) == requested
+                && (requested > 0 || sample.request.shape.cores_milli == cores)
         };
-        let seen = self
+        let observed = self
             .samples
             .iter()
-            .filter(is_alike)
-            .map(|sample| of(&sample.limits.shape))
+            .filter(is_similar)
+            .map(|sample| resource(&sample.limits.shape))
             .max();
-        seen.or((asked > 0).then_some(asked))
+        observed.or((requested > 0).then_some(requested))
     }
 
     fn features(&mut self, gpus: u32) -> BTreeSet<String> {
         let mut features: BTreeSet<String> = self.definition.features.iter().cloned().collect();
         let needed = self.tasks.features.split_ascii_whitespace();
         for feature in needed.filter(|name| is_of_host(name) && (gpus > 0 || !is_of_gpu(name))) {
-            let telling = || {
+            let relevant_samples = || {
                 self.samples
                     .iter()
                     .filter(|sample| !is_of_gpu(feature) || sample.limits.shape.gpus > 0)
             };
-            let is_unknown = telling().next().is_none();
-            if is_unknown || telling().any(|sample| sample.limits.features.contains(feature)) {
+            let is_unknown = relevant_samples().next().is_none();
+            if is_unknown || relevant_samples().any(|sample| sample.limits.features.contains(feature)) {
                 self.is_guess |= features.insert(feature.to_owned()) && is_unknown;
             }
         }
@@ -239,43 +243,44 @@ impl Prediction<'_> {
             .time_limit_ms
             .or(self.definition.time_limit_ms)
             .map(Span::millis);
-        let stated = limit.map(|limit| usable_time(limit) - START_TIME.min(Span(limit.0 / 20)));
-        let alike = self
+        let from_limit = limit.map(|limit| usable_time(limit) - START_TIME.min(Span(limit.0 / 20)));
+        let same_request = self
             .samples
             .iter()
             .filter(|sample| sample.request.time_limit_ms == self.request.time_limit_ms);
-        // The next worker may take a little longer to start.
-        let of_sample = |sample: &&Sample| {
+        // Subtract a margin, because the next worker may take a little longer to start.
+        let time_with_margin = |sample: &&Sample| {
             sample.limits.time.map_or(UNLIMITED, |time| {
                 time - Span(START_TIME.0.min(time.0 / 20) / 2)
             })
         };
-        let seen = alike.map(of_sample).max();
+        let observed = same_request.map(time_with_margin).max();
         let has_queue = !self.definition.system.has_whole_hosts();
         self.is_guess |=
-            has_queue && stated.is_none() && seen.is_none() && self.tasks.time_limit().is_some();
-        stated
+            has_queue && from_limit.is_none() && observed.is_none() && self.tasks.time_limit().is_some();
+        from_limit
             .into_iter()
-            .chain(seen)
+            .chain(observed)
             .min()
             .filter(|time| *time < UNLIMITED)
     }
 
     fn unseen_places(&self) -> BTreeSet<u64> {
-        let place = self.tasks.place;
-        let is_unseen = matches!(self.definition.system, BatchSystem::Ec2(_))
+        let directory_id = self.tasks.place;
+        let is_inaccessible = matches!(self.definition.system, BatchSystem::Ec2(_))
             || self
                 .samples
                 .last()
-                .is_some_and(|sample| sample.limits.unseen_places.contains(&place));
-        BTreeSet::from_iter((place != 0 && is_unseen).then_some(place))
+                .is_some_and(|sample| sample.limits.unseen_places.contains(&directory_id));
+        BTreeSet::from_iter((directory_id != 0 && is_inaccessible).then_some(directory_id))
     }
 }
 
-/// The time from the start of a job to the first task of its worker, or a twentieth of a short job.
+/// Assumed time from a job's start to its worker's first task. For short jobs it is capped at 5 %
+/// of the time limit.
 const START_TIME: Span = Span::secs(10);
 const UNLIMITED: Span = Span(u64::MAX);
-/// The most samples kept for a batch system, whose nodes may differ.
+/// Maximum number of samples for a batch system. Several are kept because its nodes may differ.
 const SAMPLES_MAX: usize = 16;
 /// How long a sample is kept, because the cluster may change.
 const SAMPLE_LIFE_MS: u64 = 6 * 3_600_000;

@@ -1,8 +1,9 @@
-//! Decides how fast a pool grows.
+//! Limits how fast a pool submits batch jobs.
 //!
-//! Until a worker has shown that jobs start and connect, only the backlog is submitted. After that,
-//! the pool submits what the tasks need. Short tasks justify only the jobs that they can keep busy
-//! for as long as a job takes to start. A job that fails to start sets the pool back to its backlog.
+//! Until one worker has connected and so proved that jobs work, at most `Definition::backlog` jobs
+//! are queued. After that, the pool submits as many jobs as the tasks need. For short tasks, it
+//! submits only as many as they can keep busy for the time that a job takes to start. If a job
+//! fails to start, the backlog limit applies again.
 
 use muster_proto::wire::WaitingTasks;
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::plan::SETTLE_MS;
 use crate::{Definition, Job, Pool, WallMs};
 
-/// The last job whose worker has connected.
+/// Queue time and size of the most recent job whose worker connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WorkingJob {
     queued_ms: u64,
@@ -27,7 +28,7 @@ impl WorkingJob {
 }
 
 impl Pool {
-    /// Returns the number of jobs that may be in the batch queue after this plan.
+    /// Returns how many jobs may be in the batch queue after this planning round.
     pub(crate) fn queued_jobs_max(
         &mut self,
         now: WallMs,
@@ -39,19 +40,20 @@ impl Pool {
         }
         let backlog = definition.backlog.max(1) as usize;
         let since_ms = self.growing_since_ms.take().unwrap_or(now);
-        let Some(proof) = self.working_job else {
+        let Some(working_job) = self.working_job else {
             return backlog;
         };
-        let start_ms = proof.queued_ms.min(definition.idle_ms).max(SETTLE_MS);
+        let start_ms = working_job.queued_ms.min(definition.idle_ms).max(SETTLE_MS);
         let cores_milli = u64::from(
-            proof
+            working_job
                 .cores_milli
                 .max(self.worker_slots.saturating_mul(1_000)),
         );
-        // Unmeasured tasks count as long once none has ended in half the time of a start. The square
-        // keeps the pool small in the first seconds, in which short tasks have yet to be reported.
+        // Estimate the run time of unmeasured tasks from how long the pool has waited for one to
+        // finish. They count as long after half a job's start-up time. Squaring keeps the pool
+        // small in the first seconds, before short tasks can have been reported.
         let unmeasured_ms = (2 * now.saturating_sub(since_ms)).saturating_pow(2) / start_ms;
-        let justified = waiting.iter().map(|tasks| {
+        let useful_jobs = waiting.iter().map(|tasks| {
             let run_ms = if tasks.is_estimate {
                 tasks.span.0 / 1_000
             } else {
@@ -64,15 +66,16 @@ impl Pool {
                 tasks.count
             }
         });
-        let justified = justified.fold(definition.min_workers.into(), u64::saturating_add);
+        let useful_jobs = useful_jobs.fold(definition.min_workers.into(), u64::saturating_add);
         self.growing_since_ms = waiting
             .iter()
             .any(|tasks| tasks.count > 0)
             .then_some(since_ms);
         let queued = self.jobs.values().filter(|job| job.is_queued()).count();
-        backlog.max(justified.min(queued as u64 + SUBMITS_PER_PLAN_MAX) as usize)
+        backlog.max(useful_jobs.min(queued as u64 + SUBMITS_PER_PLAN_MAX) as usize)
     }
 }
 
-/// The jobs that one plan adds beyond the backlog. The next plan may find that they are enough.
+/// Maximum number of jobs that one planning round adds, so that the next round can check whether
+/// more are needed.
 const SUBMITS_PER_PLAN_MAX: u64 = 32;

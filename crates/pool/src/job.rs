@@ -1,4 +1,5 @@
-//! A job of a pool, in which one worker runs on each node.
+//! The state of one of a pool's batch jobs, which runs one worker on each of its nodes. Also
+//! accounts for the job's time and for the core and GPU time that it is charged for ("paid").
 
 use muster_proto::Resources;
 use muster_proto::Span;
@@ -19,7 +20,7 @@ pub struct Job {
     /// The job's name in the last listing. The batch system may rename jobs.
     #[serde(default)]
     pub listed_name: Option<String>,
-    /// The job's host, if the pool chooses hosts.
+    /// The job's host, for SSH and local pools.
     pub host: Option<String>,
     /// The requested resources. 0 means not requested.
     pub shape: Resources,
@@ -32,14 +33,15 @@ pub struct Job {
     pub submitted_ms: WallMs,
     /// When the worker connected; `None` while it is disconnected.
     pub connected_ms: Option<WallMs>,
-    /// Whether its worker was connected at any time.
+    /// Whether the job's worker has ever connected.
     pub has_connected: bool,
-    /// Whether its worker may have come and gone while the foreman did not answer.
+    /// Whether the foreman was unreachable for part of the job's life, so that its worker may have
+    /// connected and left unnoticed.
     #[serde(default)]
     pub was_unobserved: bool,
     /// The number of consecutive listings that omitted the job.
     pub missing: u32,
-    /// Since when no waiting task has needed the job.
+    /// When the job stopped being needed by any waiting task.
     pub unneeded_ms: Option<WallMs>,
     /// When the job was last cancelled.
     pub cancelled_ms: Option<WallMs>,
@@ -50,28 +52,28 @@ pub struct Job {
     /// `min_workers`.
     #[serde(default, rename = "is_lasting")]
     pub stays_when_idle: bool,
-    /// The number of its connected workers.
+    /// Number of connected workers.
     #[serde(default)]
     pub workers: u32,
     /// Why the job cannot start its worker; empty if no failure is known.
     #[serde(default)]
     pub failure: String,
-    /// Why its worker does not reach the foreman, as the job's output says; empty otherwise.
+    /// The connection error found in the job's output, or an empty string.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub connect_error: String,
-    /// The hosts that its tasks exclude.
+    /// The hosts excluded by the tasks that the job was submitted for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub excluded: Vec<String>,
     /// Why the batch system last ended the job, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_cause: Option<JobEndCause>,
-    /// Whether the pool has yet to learn the limits of its worker.
+    /// Whether the pool has yet to record which resources this job's worker offers.
     #[serde(default)]
     pub(crate) needs_sample: bool,
-    /// The time up to which the job is included in its pool's `paid`.
+    /// The time up to which the job's cost has been added to `Pool::paid`.
     #[serde(default)]
     pub(crate) paid_until_ms: WallMs,
-    /// The part of its pool's `paid` that the job's current run has cost.
+    /// The cost of the job's current run so far.
     #[serde(default)]
     pub(crate) paid: Usage,
     /// The cores that the batch system lists for the job, which may exceed the request.
@@ -87,23 +89,23 @@ pub(crate) struct LiveJob {
     /// Whether this process obtained the job id itself. A stored id may have been reused for
     /// another job.
     pub has_fresh_number: bool,
-    /// Whether the last list had the job.
+    /// Whether the job appeared in the last listing.
     pub is_listed: bool,
     /// The number of connected workers without a task.
     pub idle_workers: u32,
     /// Whether the job's workers have at most one task for every two cores.
     pub is_half_idle: bool,
-    /// Since when the job has been running without a task.
+    /// When the running job became idle.
     pub idle_since_ms: Option<WallMs>,
-    /// Since when the job has been idle while fitting tasks with host exclusions wait.
+    /// When the job was first seen idle although tasks with host exclusions would fit it.
     pub passed_over_ms: Option<WallMs>,
-    /// The last time at which its workers had tasks, or were new.
+    /// When the job's workers last had tasks or newly connected.
     pub active_ms: WallMs,
     /// When the job's workers last had tasks.
     pub busy_ms: WallMs,
-    /// Whether its workers have had no task since they first connected.
+    /// Whether the job's workers have never had a task.
     pub is_unused: bool,
-    /// The time since which its workers should get no more tasks.
+    /// When the job was retired, meaning that its workers get no new tasks.
     pub retired_ms: Option<WallMs>,
 }
 
@@ -135,13 +137,13 @@ pub struct EndedJob {
 pub struct JobTime {
     /// From the submission to the end.
     pub total: u64,
-    /// In the queue.
+    /// Waiting in the batch queue.
     pub queued: u64,
     /// Running tasks, prorated for a partly used worker.
     pub used: u64,
-    /// With a connected worker without tasks.
+    /// Connected, but without tasks.
     pub idle: u64,
-    /// Started, without a connected worker.
+    /// Running, but without a connected worker.
     pub lost: u64,
 }
 
@@ -164,7 +166,7 @@ impl JobTime {
 }
 
 impl Job {
-    /// A job that is about to be submitted.
+    /// Creates a job that is about to be submitted.
     pub fn new(now: WallMs, request: JobRequest, host: Option<String>) -> Job {
         Job {
             id: None,
@@ -205,12 +207,13 @@ impl Job {
         }
     }
 
-    /// Returns the number of the job's connected workers. Earlier releases have not stored it.
+    /// Returns the number of connected workers. Assumes one for a connected job saved by an older
+    /// release, which did not store the count.
     pub fn connected_workers(&self) -> u32 {
         self.connected_ms.map_or(0, |_| self.workers.max(1))
     }
 
-    /// Whether the job is not known to be running.
+    /// Returns `true` unless the job is known to be running.
     pub fn is_queued(&self) -> bool {
         self.state != JobState::Running
     }
@@ -218,17 +221,17 @@ impl Job {
     /// Accounts for the time up to `now`. `busy` is the worker's utilisation in thousandths, or
     /// `None` if it is disconnected.
     pub(crate) fn account(&mut self, now: WallMs, busy: Option<u64>) {
-        let known = self.submitted_ms + self.time.total;
-        let span = now.saturating_sub(known);
-        self.time.total += span;
+        let accounted_until = self.submitted_ms + self.time.total;
+        let elapsed_ms = now.saturating_sub(accounted_until);
+        self.time.total += elapsed_ms;
         match busy {
             Some(busy) => {
-                let used = span * busy.min(1_000) / 1_000;
+                let used = elapsed_ms * busy.min(1_000) / 1_000;
                 self.time.used += used;
-                self.time.idle += span - used;
+                self.time.idle += elapsed_ms - used;
             }
-            None if self.is_queued() => self.time.queued += span,
-            None => self.time.lost += span,
+            None if self.is_queued() => self.time.queued += elapsed_ms,
+            None => self.time.lost += elapsed_ms,
         }
     }
 
@@ -269,7 +272,8 @@ impl Job {
         cost
     }
 
-    /// Returns what the batch system has counted beyond [`Job::take_paid`], for example during a prolog.
+    /// Returns the cost that the batch system has charged but [`Job::take_paid`] has not counted,
+    /// for example for a prolog.
     pub(crate) fn take_unpaid(
         &mut self,
         now: WallMs,
@@ -279,7 +283,7 @@ impl Job {
     ) -> Usage {
         let gpus = self.shape.gpus.saturating_mul(workers_per_job);
         if run_time == Span::ZERO && self.connected_ms.is_none() {
-            // The run time of a requeued job starts again.
+            // Reset the cost, because a requeued job's run time restarts from zero.
             self.paid = Usage::default();
         }
         let total = Usage::of(

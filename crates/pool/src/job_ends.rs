@@ -1,8 +1,10 @@
-//! Determines why the batch system ended a job, so that the masters of its tasks can be told (S2).
+//! Determines why the batch system ended a job, for example because of a time limit. Masters need
+//! the cause so that a task that no job can finish fails with a reason (guarantee S2).
 //!
-//! A pool opens an inquiry when a job loses its workers. The reason comes from the job list, or
-//! from the job's output or the system's accounting, both of which the keeper reads. If no reason
-//! is reported and two jobs lasted equally long, the pool assumes a time limit.
+//! A pool opens an inquiry when a job loses its workers. The cause comes from the job list, the
+//! job's output or the batch system's accounting. The last two are read by the keeper, the thread
+//! that runs the pool's commands. If no cause is reported and two jobs lasted equally long, the
+//! pool assumes a time limit.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +12,8 @@ use muster_proto::wire::{EndedPoolJob, GrowablePool, JobEndCause};
 
 use crate::{BatchSystem, Definition, Desired, Job, JobState, Pool, WallMs};
 
-/// Open inquiries into why jobs ended, and the causes found recently. Neither is persisted, because
-/// a restarted parent has also forgotten the workers.
+/// Open inquiries and recently found causes. Neither is persisted, because a restarted foreman has
+/// forgotten the affected workers anyway.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct JobEnds {
     inquiries: BTreeMap<u64, Inquiry>,
@@ -27,7 +29,7 @@ struct Inquiry {
     /// The job as it was last known.
     job: Job,
     since_ms: WallMs,
-    /// The time for which its workers were connected, if the pool has seen that.
+    /// How long the job's workers were connected, if known.
     life_ms: Option<u64>,
     next_check_ms: WallMs,
     /// The number of checks since the job stopped running.
@@ -46,7 +48,7 @@ pub struct EndQuestion {
 }
 
 impl Pool {
-    /// Returns the jobs whose ends are to be looked into now. [`Pool::answer_end`] takes the answers.
+    /// Returns the jobs that are due to be investigated. Pass each finding to [`Pool::answer_end`].
     pub fn end_questions(&self, now: WallMs) -> Vec<EndQuestion> {
         let due = (self.ends.inquiries.iter()).filter(|(_, inquiry)| inquiry.next_check_ms <= now);
         due.map(|(number, inquiry)| EndQuestion {
@@ -57,7 +59,7 @@ impl Pool {
         .collect()
     }
 
-    /// Notes what the output or the accounting of a job says about its end.
+    /// Records the cause found in a job's output or accounting, or that none was found.
     pub fn answer_end(
         &mut self,
         now: WallMs,
@@ -83,19 +85,20 @@ impl Pool {
             self.ends.causes.insert(number, (cause, now));
             self.describe_end(number, cause);
         } else if inquiry.late_checks >= LATE_CHECKS_MAX {
-            // A user cancelled the job, or it was requeued.
-            let is_known = job.reason.starts_with("cancelled") || self.jobs.contains_key(&number);
+            // Do not infer a time limit if a user cancelled the job or it was requeued.
+            let is_explained = job.reason.starts_with("cancelled") || self.jobs.contains_key(&number);
             // Idle timeouts also produce equal lifetimes, so ignore idle workers.
             let idle_ms = inquiry.since_ms.saturating_sub(job.live.busy_ms);
-            let life_ms = (inquiry.life_ms).filter(|_| !is_known && idle_ms < definition.idle_ms);
+            let lifetime_ms = (inquiry.life_ms).filter(|_| !is_explained && idle_ms < definition.idle_ms);
             self.ends.inquiries.remove(&number);
-            if let Some(life_ms) = life_ms {
-                self.infer_time_limit(now, definition, number, life_ms);
+            if let Some(lifetime_ms) = lifetime_ms {
+                self.infer_time_limit(now, definition, number, lifetime_ms);
             }
         }
     }
 
-    /// Returns the jobs whose reasons were found in the last minutes, since a frame may be lost.
+    /// Returns the causes found in the last few minutes. They are reported repeatedly because a
+    /// message may be lost.
     pub fn explained_ends(&self, definition: &Definition) -> Vec<EndedPoolJob> {
         let causes = self.ends.causes.iter().rev();
         causes
@@ -106,18 +109,18 @@ impl Pool {
             .collect()
     }
 
-    /// Opens an inquiry about a job that has lost its workers, or has ended before one was seen.
+    /// Opens an inquiry about a job that lost its workers, or ended before any worker connected.
     pub(crate) fn inquire(&mut self, definition: &Definition, number: u64, end: LostJob<'_>) {
         let LostJob {
             job,
             at_ms,
-            life_ms,
+            life_ms: lifetime_ms,
         } = end;
         if job.cancelled_ms.is_none() && !definition.system.has_whole_hosts() {
             let inquiry = Inquiry {
                 job: job.clone(),
                 since_ms: at_ms,
-                life_ms,
+                life_ms: lifetime_ms,
                 next_check_ms: 0,
                 late_checks: 0,
             };
@@ -125,7 +128,8 @@ impl Pool {
         }
     }
 
-    /// Whether a job has lately lost its workers, and the keeper looks for the reason.
+    /// Returns whether a job has recently lost its workers and the cause is still being
+    /// investigated.
     pub(crate) fn awaits_reason(&self, now: WallMs) -> bool {
         (self.ends.inquiries.values()).any(|inquiry| {
             inquiry.life_ms.is_some()
@@ -134,19 +138,21 @@ impl Pool {
         })
     }
 
-    /// Whether a job may have met a time limit that its worker did not know. Its replacement waits
-    /// for the reason: it would take the same task, which may need a longer job.
+    /// Returns whether a job may have hit a time limit that its worker did not know about. No
+    /// replacement is submitted until the cause is known, because it would get the same task, which
+    /// may need a longer job.
     pub(crate) fn awaits_time_limit(&self, now: WallMs, definition: &Definition) -> bool {
         let is_recent =
             |inquiry: &Inquiry| inquiry.life_ms.is_some() && now < inquiry.since_ms + EARLY_MS;
         definition.system.hides_time_limit()
             && definition.may_ask_for_time()
             && (self.ends.inquiries.values().any(is_recent)
-                || (self.ends.causes.values()).any(|(_, found)| now < found + REPORT_MS))
+                || (self.ends.causes.values()).any(|(_, found_ms)| now < found_ms + REPORT_MS))
     }
 
     fn has_stopped(&self, number: u64) -> bool {
-        // The lists of other systems do not say whether a job runs.
+        // A job that is still listed counts as stopped only if it is back in the queue. Some
+        // systems' listings do not say whether a job is running.
         let is_requeued = |job: &Job| job.state == JobState::Waiting;
         self.jobs.get(&number).is_none_or(is_requeued)
     }
@@ -157,23 +163,24 @@ impl Pool {
         now: WallMs,
         definition: &Definition,
         number: u64,
-        life_ms: u64,
+        lifetime_ms: u64,
     ) {
-        let Some((earlier, earlier_ms)) = self.ends.unexplained.replace((number, life_ms)) else {
+        let Some((previous_job, previous_lifetime_ms)) = self.ends.unexplained.replace((number, lifetime_ms)) else {
             return;
         };
-        if life_ms >= LIFE_MIN_MS && life_ms.abs_diff(earlier_ms) <= LIFE_SPREAD_MS + life_ms / 50 {
-            let found = (JobEndCause::TimeLimit, now);
-            self.ends.causes.insert(number, found);
-            // Reporting both jobs at once would fail a task before it could get a longer job.
+        if lifetime_ms >= LIFE_MIN_MS && lifetime_ms.abs_diff(previous_lifetime_ms) <= LIFE_SPREAD_MS + lifetime_ms / 50 {
+            let finding = (JobEndCause::TimeLimit, now);
+            self.ends.causes.insert(number, finding);
+            // If the pool can request more time, report only this job. Two reports would fail the
+            // task before it could get a longer job.
             if !definition.may_ask_for_time() {
-                self.ends.causes.entry(earlier).or_insert(found);
+                self.ends.causes.entry(previous_job).or_insert(finding);
             }
             self.describe_end(number, JobEndCause::TimeLimit);
         }
     }
 
-    /// Keeps the reason with the job, for `muster pool log`.
+    /// Stores the cause in the job, for `muster pool log`.
     fn describe_end(&mut self, number: u64, cause: JobEndCause) {
         let ended = self.ended.iter_mut().filter(|entry| entry.number == number);
         for job in ended
@@ -185,23 +192,23 @@ impl Pool {
     }
 }
 
-/// A job without workers.
+/// A job that has lost its workers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LostJob<'a> {
     pub job: &'a Job,
     pub at_ms: WallMs,
-    /// The time for which its workers were connected, if the pool has seen that.
+    /// How long the job's workers were connected, if known.
     pub life_ms: Option<u64>,
 }
 
 impl JobEnds {
-    /// Forgets the end of a job whose worker is connected again.
+    /// Drops the inquiry and cause for a job whose worker has reconnected.
     pub fn remove(&mut self, number: u64) {
         self.inquiries.remove(&number);
         self.causes.remove(&number);
     }
 
-    /// Keeps the last state of a job that the pool no longer counts.
+    /// Saves the final state of a job that the pool stops tracking, and makes its inquiry due.
     pub fn note_last_state(&mut self, number: u64, job: &Job) {
         if let Some(inquiry) = self.inquiries.get_mut(&number) {
             inquiry.job.clone_from(job);
@@ -209,15 +216,16 @@ impl JobEnds {
         }
     }
 
-    /// Forgets old questions and answers.
+    /// Drops expired inquiries and causes.
     pub fn expire(&mut self, now: WallMs) {
         (self.inquiries).retain(|_, inquiry| now < inquiry.since_ms + INQUIRY_MS);
-        self.causes.retain(|_, (_, found)| now < *found + REPEAT_MS);
+        self.causes.retain(|_, (_, found_ms)| now < *found_ms + REPEAT_MS);
     }
 }
 
 impl Definition {
-    /// Returns the limits of its jobs that the pool may raise for a task, if there are any.
+    /// Returns whether the pool can raise its jobs' time or memory limits for a task, or `None` if
+    /// it can raise neither.
     pub fn growable(&self) -> Option<GrowablePool> {
         let has_placeholder = !matches!(&self.system, BatchSystem::Command { submit, .. } if !submit.contains("{memory}"));
         let pool = GrowablePool {
@@ -230,18 +238,19 @@ impl Definition {
         (self.desired == Desired::Running && (pool.time || pool.memory)).then_some(pool)
     }
 
-    /// Whether the pool chooses the time limit of each job.
+    /// Returns whether the pool is free to choose each job's time limit.
     pub(crate) fn may_ask_for_time(&self) -> bool {
         self.time_limit_ms.is_none() && !self.job_shape().fixes_time
     }
 }
 
-/// The time after the loss of its workers in which a job is looked at often. Slurm gives the
-/// processes of a job 30 s to exit.
+/// How long a job is checked frequently after it loses its workers. This covers the 30 s that Slurm
+/// gives a job's processes to exit.
 const EARLY_MS: u64 = 40_000;
 const CHECK_INTERVAL_MS: u64 = 3_000;
 const SLOW_CHECK_INTERVAL_MS: u64 = 15_000;
-/// Checks after a job has stopped. Grid Engine writes its accounting record a few seconds late.
+/// Maximum number of checks after a job has stopped. Several are needed because Grid Engine writes
+/// its accounting record a few seconds late.
 const LATE_CHECKS_MAX: u32 = 3;
 /// How long an inquiry stays open. Batch systems take minutes to detect a failed node.
 const INQUIRY_MS: u64 = 30 * 60_000;

@@ -1,4 +1,4 @@
-//! What a job asks its batch system for.
+//! Computes the resources and time limit that a pool's job requests from the batch system.
 
 use muster_proto::Resources;
 use muster_proto::fit::WHOLE_GPU;
@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::{BatchSystem, Definition};
 
-/// The resources and the time that a job asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRequest {
     /// The resources of each worker. A value of 0 leaves the choice to the batch system.
     pub shape: Resources,
-    /// The time limit, if the pool has none and the default of the batch system is too short.
+    /// The time limit to request, if the pool defines none and the batch system's default is too
+    /// short.
     pub time_limit_ms: Option<u64>,
 }
 
 impl JobRequest {
-    /// Returns the request of a job for tasks of one core.
+    /// Returns the request for a job that runs single-core tasks.
     pub fn smallest(definition: &Definition) -> JobRequest {
         let one_core = WaitingTasks {
             resources: Resources::cores(1),
@@ -26,66 +26,69 @@ impl JobRequest {
         JobRequest::for_tasks(definition, &one_core, 1)
     }
 
-    /// Returns the request of a job in which `at_once` of these tasks run, or more if they share a
-    /// GPU. Cores and memory are whole cores and MiB, so that the worker offers just what its job has.
+    /// Returns the request for a job that runs `concurrency` of these tasks at once, or more if
+    /// they share a GPU. Rounds up to whole cores and MiB, so that the worker offers exactly what
+    /// its job was granted.
     pub(crate) fn for_tasks(
         definition: &Definition,
         tasks: &WaitingTasks,
-        at_once: u64,
+        concurrency: u64,
     ) -> JobRequest {
-        let (task, fixed) = (&tasks.resources, definition.job_shape());
+        let (task, user_options) = (&tasks.resources, definition.job_shape());
         // Tasks that share a GPU run in one job.
-        let sharing = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu())
+        let tasks_per_gpu = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu())
             .min(tasks.count)
             .max(1);
         // Without GPUs, the job gets extra cores only if the batch system adds them by default.
-        let with_cores = if task.gpus > 0 {
-            sharing.max(at_once)
+        let tasks_needing_cores = if task.gpus > 0 {
+            tasks_per_gpu.max(concurrency)
         } else {
-            sharing
+            tasks_per_gpu
         };
-        let needed = (u64::from(task.cores_milli) * with_cores)
+        let needed_cores_milli = (u64::from(task.cores_milli) * tasks_needing_cores)
             .div_ceil(1_000)
             .max(1)
             * 1_000;
-        let needed = u32::try_from(needed).unwrap_or(u32::MAX);
+        let needed_cores_milli = u32::try_from(needed_cores_milli).unwrap_or(u32::MAX);
         let cores_milli =
             definition
                 .cores_milli
-                .unwrap_or(if fixed.fixes_cores { 0 } else { needed });
-        let side_by_side = u64::from(
+                .unwrap_or(if user_options.fixes_cores { 0 } else { needed_cores_milli });
+        let parallel_tasks = u64::from(
             cores_milli
                 .checked_div(task.cores_milli)
                 .unwrap_or(1)
                 .max(1),
         )
-        .max(at_once);
-        let memory = if fixed.fixes_memory {
+        .max(concurrency);
+        let memory = if user_options.fixes_memory {
             0
         } else {
-            task.memory_bytes.saturating_mul(side_by_side)
+            task.memory_bytes.saturating_mul(parallel_tasks)
         };
-        // HTCondor's defaults are too small for a worker, and are enforced.
+        // Always request memory and disk from HTCondor, which enforces defaults that are too small
+        // for a worker.
         let is_condor = definition.system == BatchSystem::HtCondor;
-        let memory = if is_condor && memory == 0 && !fixed.fixes_memory {
+        let memory = if is_condor && memory == 0 && !user_options.fixes_memory {
             CONDOR_BYTES_PER_CORE * u64::from(cores_milli / 1_000).max(1)
         } else {
             memory
         };
         let disk = if is_condor {
             task.disk_bytes
-                .saturating_mul(side_by_side)
+                .saturating_mul(parallel_tasks)
                 .max(CONDOR_BYTES_PER_CORE)
         } else {
             0
         };
-        // Slurm gives each of the user's tasks the same number of cores.
-        let step = fixed.ranks.unwrap_or(1).saturating_mul(1_000);
+        // Round up to a multiple of the ranks in the user's options, because Slurm gives each rank
+        // the same number of cores.
+        let step = user_options.ranks.unwrap_or(1).saturating_mul(1_000);
         let shape = Resources {
             cores_milli: cores_milli.div_ceil(step).saturating_mul(step),
             gpus: definition
                 .gpus
-                .unwrap_or(if fixed.fixes_gpus { 0 } else { task.gpus }),
+                .unwrap_or(if user_options.fixes_gpus { 0 } else { task.gpus }),
             memory_bytes: whole_mib(definition.memory_bytes.unwrap_or(memory)),
             disk_bytes: whole_mib(definition.disk_bytes.unwrap_or(disk)),
         };
@@ -105,8 +108,8 @@ impl JobRequest {
         }
     }
 
-    /// Returns variants of this request for a task that needs an unknown time above `needed_ms`,
-    /// longest time limit first.
+    /// Returns variants of this request, longest time limit first, for a task that is only known to
+    /// need more than `needed_ms`.
     pub(crate) fn with_longer_times(self, needed_ms: u64) -> [JobRequest; 3] {
         [4, 2, 1].map(|factor: u64| {
             let minutes = (needed_ms.saturating_mul(factor) + START_AND_EXIT_MS).div_ceil(60_000);
@@ -122,9 +125,9 @@ fn whole_mib(bytes: u64) -> u64 {
     bytes.div_ceil(1 << 20).saturating_mul(1 << 20)
 }
 
-/// The memory for each core, and the disk, of a job of HTCondor whose tasks state none.
+/// Default memory per core, and minimum disk space, for an HTCondor job.
 const CONDOR_BYTES_PER_CORE: u64 = 2 << 30;
-/// The time that a job has beyond the time limit of its task.
+/// Extra time that a job requests beyond its task's time limit.
 const MARGIN_MINUTES: u64 = 5;
-/// The part of a job in which its worker runs no tasks, with some to spare.
+/// A generous allowance for a worker's start-up and shutdown.
 const START_AND_EXIT_MS: u64 = 40_000;

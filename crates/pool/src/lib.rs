@@ -2,8 +2,8 @@
 //!
 //! A [`Pool`] takes the time, the waiting tasks, the connected workers and the batch system's
 //! replies. It returns the jobs to submit, cancel and query, and does no IO. The caller runs the
-//! commands from [`systems`]. It saves the pool after each change and before each submission, so
-//! that no job is forgotten if the process is killed.
+//! commands from [`systems`]. The caller also saves the pool after each change and before each
+//! submission, so that no job is forgotten if the process is killed.
 //!
 //! ```text
 //!            submit                  started             its worker connects
@@ -59,8 +59,8 @@ pub use submit_backoff::SubmitBackoff;
 /// Milliseconds since 1970. Pools use wall-clock time because they outlive processes and hosts.
 pub type WallMs = u64;
 
-/// Ended jobs that are kept, with their scripts and outputs.
+/// Maximum number of ended jobs that are kept, with their scripts and output.
 pub const ENDED_MAX: usize = 20;
 
-/// The number in the name of a job that only tests the options. A pool does not track that job.
+/// The job number for a dry run that only tests the submit options. Pools do not track this job.
 pub const TRIAL_JOB: u64 = 0;

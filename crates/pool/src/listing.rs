@@ -4,29 +4,29 @@ use std::collections::BTreeSet;
 
 use crate::{Definition, Desired, Job, JobChange, JobNumber, JobRequest, JobState, Pool, WallMs};
 
-/// An answer of the batch system about all jobs of a pool.
+/// The batch system's list of a pool's jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JobListing {
     pub jobs: Vec<ListedJob>,
-    /// Hosts that did not answer. Nothing is known of their jobs.
+    /// Hosts that did not answer, so that the state of their jobs is unknown.
     pub silent_hosts: BTreeSet<String>,
 }
 
-/// A job in a list.
+/// One entry in a `JobListing`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedJob {
     pub name: String,
     pub id: JobNumber,
-    /// The cluster that was asked, if it is not the local one.
+    /// The cluster that was queried, unless it is the local cluster.
     pub cluster: Option<String>,
     pub state: ListedState,
     /// The batch system's explanation of `state`.
     pub reason: String,
-    /// The cores that the job has, and its run time so far, if the list shows them.
+    /// The job's cores and its run time so far, if the listing shows them.
     pub granted: Option<(u32, muster_proto::Span)>,
 }
 
-/// The state of a job as the batch system says.
+/// A job's state as reported by the batch system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListedState {
     /// Queued or held.
@@ -53,11 +53,11 @@ impl Pool {
         };
         self.list_error.clear();
         let mut present = BTreeSet::new();
-        let mut over = Vec::new();
+        let mut ended_jobs = Vec::new();
         self.jobs
             .values_mut()
             .for_each(|job| job.live.is_listed = false);
-        let named: BTreeSet<u64> = listing
+        let listed_numbers: BTreeSet<u64> = listing
             .jobs
             .iter()
             .filter_map(|listed| definition.job_number(&listed.name))
@@ -65,7 +65,7 @@ impl Pool {
         for listed in listing.jobs {
             let renamed = || {
                 self.find_renamed(definition, &listed)
-                    .filter(|number| !named.contains(number))
+                    .filter(|number| !listed_numbers.contains(number))
             };
             let Some(number) = definition.job_number(&listed.name).or_else(renamed) else {
                 continue;
@@ -82,13 +82,13 @@ impl Pool {
                 ));
             }
             if listed.state == ListedState::Ended {
-                over.push((number, listed.reason));
+                ended_jobs.push((number, listed.reason));
             } else {
                 present.insert(number);
                 self.note_present(now, number, listed);
             }
         }
-        for (number, reason) in over {
+        for (number, reason) in ended_jobs {
             let is_connected = |job: &Job| job.connected_ms.is_some();
             if !present.contains(&number) && !self.jobs.get(&number).is_none_or(is_connected) {
                 self.end(now, definition, number, reason);
@@ -118,10 +118,10 @@ impl Pool {
 
     fn note_present(&mut self, now: WallMs, number: u64, listed: ListedJob) {
         if !self.jobs.contains_key(&number) {
-            // The job was wrongly considered ended or rejected.
-            let known = self.ended.iter().position(|ended| ended.number == number);
-            let known = known.and_then(|at| self.ended.remove(at));
-            let job = known.map_or_else(
+            // The job was wrongly considered ended or rejected, so track it again.
+            let previous = self.ended.iter().position(|ended| ended.number == number);
+            let previous = previous.and_then(|index| self.ended.remove(index));
+            let job = previous.map_or_else(
                 || Job::new(now, JobRequest::default(), None),
                 |ended| ended.job,
             );
@@ -145,43 +145,46 @@ impl Pool {
             ListedState::Running => JobState::Running,
             ListedState::Present | ListedState::Ended => match job.state {
                 JobState::Submitting => JobState::Waiting,
-                known @ (JobState::Waiting | JobState::Running) => known,
+                previous @ (JobState::Waiting | JobState::Running) => previous,
             },
         };
     }
 
-    /// Ends jobs that were missing often enough.
+    /// Counts the jobs that are missing from this listing, and ends any that have been missing too
+    /// many times.
     fn note_missing(
         &mut self,
         now: WallMs,
         definition: &Definition,
         present: &BTreeSet<u64>,
-        silent: &BTreeSet<String>,
+        silent_hosts: &BTreeSet<String>,
     ) {
-        let mut gone = Vec::new();
+        let mut missing_jobs = Vec::new();
         for (number, job) in &mut self.jobs {
-            let is_silent = job.host.as_ref().is_some_and(|host| silent.contains(host));
-            // Without a foreman, nothing reports that the worker of a removed pool has left.
+            let is_silent = job.host.as_ref().is_some_and(|host| silent_hosts.contains(host));
+            // Do not trust the connected state in a removed pool without a foreman, because nothing
+            // reports when the worker leaves.
             let is_unknown = job.was_unobserved && definition.desired == Desired::Removed;
             if present.contains(number) || job.connected_ms.is_some() && !is_unknown {
                 continue;
             }
             job.missing += 1;
-            let enough = match (job.state, job.has_connected || job.cancelled_ms.is_some()) {
+            let threshold = match (job.state, job.has_connected || job.cancelled_ms.is_some()) {
                 (JobState::Submitting, _) | (_, true) => 2,
                 (JobState::Waiting | JobState::Running, false) => MISSING_MAX,
             };
-            let enough = match (is_silent, &job.id) {
+            let threshold = match (is_silent, &job.id) {
                 (true, Some(_)) => SILENT_MAX,
-                // The host was probably already unreachable when the job was submitted.
+                // Give up sooner, because the host was probably already unreachable when the job
+                // was submitted.
                 (true, None) => SILENT_STARTS_MAX,
-                (false, _) => enough,
+                (false, _) => threshold,
             };
-            if job.missing >= enough && !crate::systems::may_be_unlisted(now, definition, job) {
-                gone.push(*number);
+            if job.missing >= threshold && !crate::systems::may_be_unlisted(now, definition, job) {
+                missing_jobs.push(*number);
             }
         }
-        for number in gone {
+        for number in missing_jobs {
             let job = self.jobs.get(&number);
             let refusal = job.filter(|job| job.state == JobState::Submitting);
             match refusal.map(|job| job.reason.clone()) {
@@ -196,9 +199,11 @@ impl Pool {
     }
 }
 
-/// Lists in a row that lack a job until it counts as ended, if its worker has never connected.
+/// Number of consecutive listings that must omit a job before it counts as ended, if its worker has
+/// never connected.
 const MISSING_MAX: u32 = 4;
-/// Consecutive listings that a host may fail to answer before its disconnected job counts as ended.
+/// Number of consecutive listings that a host may fail to answer before its disconnected job counts
+/// as ended.
 const SILENT_MAX: u32 = 200;
 /// Like `SILENT_MAX`, for a job that is not known to have started.
 const SILENT_STARTS_MAX: u32 = 5;

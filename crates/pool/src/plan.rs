@@ -1,14 +1,14 @@
-//! Decides which jobs to submit and to cancel.
+//! Decides which of a pool's batch jobs to submit and which to cancel.
 //!
 //! [`Pool::plan`] starts from the waiting tasks:
 //!
 //! 1. `cover` subtracts what queued jobs and idle workers will take, so that no task gets two jobs.
-//! 2. `retire_jobs` drains the workers that must be replaced, and `cancel_jobs` cancels the jobs
-//!    that are drained, late, useless or no longer needed.
+//! 2. `retire_jobs` drains the workers that must be replaced. `cancel_jobs` cancels the jobs that
+//!    are drained, queued for too long, unable to run tasks, or no longer needed.
 //! 3. `submit_jobs` adds jobs for the remaining tasks, and then for the pool's minimum.
 //! 4. `is_list_due` decides whether to ask the batch system for its jobs.
 //!
-//! This module performs no IO. The pool's keeper saves the pool, and then runs the commands.
+//! This module performs no IO. The caller saves the pool, and then runs the commands.
 
 use muster_proto::counted::Counted;
 use muster_proto::fit::{WHOLE_GPU, WorkerLimits};
@@ -18,10 +18,11 @@ use muster_proto::{Resources, Span};
 use crate::refusal::ProposedJob;
 use crate::{BatchSystem, Definition, Desired, Job, JobChange, JobRequest, JobState, Pool, WallMs};
 
-/// What is to be done about a pool's jobs.
+/// The batch system commands that the caller should run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PoolPlan {
-    /// Jobs to submit, by the numbers in their names. The pool knows them already: store it first.
+    /// Numbers of the jobs to submit. They are already in the pool, which must be saved before they
+    /// are submitted.
     pub submit: Vec<u64>,
     /// Jobs to cancel gracefully.
     pub cancel: Vec<u64>,
@@ -32,8 +33,8 @@ pub struct PoolPlan {
 }
 
 impl Pool {
-    /// Decides what to do now. `waiting` has the tasks for which no other pool has workers on their
-    /// way, in the order of service.
+    /// Decides what to do now. `waiting` lists, in scheduling order, the tasks that no other pool's
+    /// pending workers will take.
     pub fn plan(
         &mut self,
         now: WallMs,
@@ -68,8 +69,8 @@ impl Pool {
         plan
     }
 
-    /// Removes from `waiting` the tasks that pending workers can run. Returns the jobs that have no
-    /// tasks and never had any.
+    /// Subtracts from `waiting` the tasks that this pool's pending and idle workers can run.
+    /// Returns the jobs that would get no task and have never had one.
     pub fn cover(
         &self,
         now: WallMs,
@@ -78,20 +79,22 @@ impl Pool {
     ) -> Vec<u64> {
         let mut unneeded = Vec::new();
         for (number, job) in &self.jobs {
-            let is_coming = job
+            let is_pending = job
                 .connected_ms
                 .is_none_or(|since| now.saturating_sub(since) < SETTLE_MS);
-            // If an idle worker that fits the tasks gets none, a new one would get none either.
+            // Count idle workers too: if an idle worker that fits the tasks gets none of them, a
+            // new worker would not either.
             let counts_idle = !job.stays_when_idle && self.drained_hosts.is_empty();
-            let workers = if is_coming {
+            let workers = if is_pending {
                 definition.workers_per_job()
             } else {
                 job.live.idle_workers * u32::from(counts_idle)
             };
             let is_late = job
                 .waits_ms(now)
-                .is_some_and(|waits| waits > definition.queue_time_ms);
-            // A late job is about to be cancelled, so its tasks need another.
+                .is_some_and(|waited_ms| waited_ms > definition.queue_time_ms);
+            // Skip a job that has been queued for too long, because it is about to be cancelled and
+            // its tasks need another job.
             if workers == 0 || is_late || job.cancelled_ms.is_some() {
                 continue;
             }
@@ -107,12 +110,12 @@ impl Pool {
         let mut spare = self.jobs.len().saturating_sub(definition.min_jobs());
         // If other jobs have started, a late job does not indicate a problem with the batch system.
         let has_workers = self.jobs.values().any(|job| job.connected_ms.is_some());
-        let mut late = None;
-        // Newest first: if only some are spare, the jobs that have queued longest stay.
+        let mut late_reason = None;
+        // Go from newest to oldest, so that the jobs that have queued longest are the ones kept.
         for (number, job) in self.jobs.iter_mut().rev() {
             let is_unneeded = job.is_queued() && job.is_surplus(now);
             let is_late = job.waits_ms(now) > Some(definition.queue_time_ms);
-            let is_over = match definition.desired {
+            let should_cancel = match definition.desired {
                 Desired::Removed => true,
                 Desired::RemovedWithoutJobs => false,
                 Desired::Paused | Desired::Running if self.is_spent => {
@@ -126,9 +129,10 @@ impl Pool {
                         || is_unneeded && spare > 0 && !job.stays_when_idle
                 }
             };
-            // Only a list shows that a number belongs to this job. On hosts, the command checks that.
-            let is_own = job.live.is_listed || job.host.is_some() && job.id.is_some();
-            if !is_over || !is_own {
+            // Cancel only if a listing has confirmed that the id still belongs to this job. For SSH
+            // and local pools, the cancel command checks that itself.
+            let is_id_confirmed = job.live.is_listed || job.host.is_some() && job.id.is_some();
+            if !should_cancel || !is_id_confirmed {
                 continue;
             }
             if job.cancelled_ms.is_none()
@@ -146,11 +150,11 @@ impl Pool {
             }
             spare = spare.saturating_sub(1);
             if is_late && job.cancelled_ms.is_none() && definition.desired == Desired::Running {
-                late = Some(job.reason.clone());
+                late_reason = Some(job.reason.clone());
             }
             job.cancelled_ms = Some(now);
         }
-        if let Some(reason) = late.filter(|_| !has_workers) {
+        if let Some(reason) = late_reason.filter(|_| !has_workers) {
             self.hold
                 .refuse(now, &format!("jobs did not start in time: {reason}"));
         }
@@ -164,24 +168,25 @@ impl Pool {
         queued_max: usize,
         plan: &mut PoolPlan,
     ) {
-        // While the result of a submission is unknown, another submission could duplicate it.
+        // Submit nothing while an earlier submission's result is unknown, because the new job could
+        // duplicate it.
         let has_hosts = definition.system.hosts().is_some();
         if !has_hosts && self.jobs.values().any(|job| job.id.is_none())
             || self.awaits_time_limit(now, definition)
         {
             return;
         }
-        for at in 0..waiting.len() {
-            while waiting[at].count > 0
+        for index in 0..waiting.len() {
+            while waiting[index].count > 0
                 && self.has_room(now, definition, queued_max)
-                && let sized = self.largest_of_step(now, definition, &waiting[at], &waiting)
+                && let sized = self.largest_of_step(now, definition, &waiting[index], &waiting)
                 && let Some(job) = self.job_for(now, definition, &sized)
                 && self.take(
                     now,
                     definition,
                     &job,
                     definition.workers_per_job(),
-                    &mut waiting[at..],
+                    &mut waiting[index..],
                 ) > 0
             {
                 plan.submit.push(self.add_job(now, definition, job));
@@ -200,14 +205,14 @@ impl Pool {
         }
     }
 
-    /// Whether one more job may be submitted.
+    /// Returns whether one more job may be submitted.
     fn has_room(&self, now: WallMs, definition: &Definition, queued_max: usize) -> bool {
         let queued = self.jobs.values().filter(|job| job.is_queued()).count();
-        // After a refusal, one job shows whether the batch system works again.
+        // After a refusal, allow only one probe job until the batch system is known to work again.
         let is_probe = |job: &Job| {
             self.hold.is_probing() && !job.has_connected && job.submitted_ms >= self.hold.until_ms
         };
-        // If no worker reaches the foreman, more would not either.
+        // Stop submitting if no worker can reach the foreman, because new workers would fail too.
         let cut_off = self
             .jobs
             .values()
@@ -224,18 +229,19 @@ impl Pool {
         self.jobs.values().filter(|job| job.stays_when_idle).count() < definition.min_jobs()
     }
 
-    /// Returns a job whose worker can run these tasks. While the fit is only a guess, at most one
-    /// such job is pending.
+    /// Returns a new job whose worker can run `tasks`. If it is only a guess that the worker will
+    /// fit, at most one job with that request may be pending.
     fn job_for(&self, now: WallMs, definition: &Definition, tasks: &WaitingTasks) -> Option<Job> {
         let proposal = self.propose(now, definition, tasks).ok()?;
-        let is_awaited = |job: &Job| {
+        let is_unconfirmed = |job: &Job| {
             let is_new = job.connected_ms.map_or(!job.has_connected, |since| {
                 job.needs_sample && now.saturating_sub(since) < SETTLE_MS
             });
             is_new && job.request() == proposal.request
         };
-        // If the guess is wrong, every further job of this kind would be wasted too.
-        if proposal.is_guess && self.jobs.values().any(is_awaited) {
+        // Wait for the first job to confirm the guess, because a wrong guess would waste every
+        // further job.
+        if proposal.is_guess && self.jobs.values().any(is_unconfirmed) {
             return None;
         }
         let mut job = self.place(now, definition, &proposal)?;
@@ -281,12 +287,12 @@ impl Pool {
                     .then_some((tasks, worker)),
             );
         }
-        let each = (0..workers).map(|_| fill_worker(&mut fitting));
-        each.take_while(|taken| *taken > 0).sum()
+        let per_worker = (0..workers).map(|_| fill_worker(&mut fitting));
+        per_worker.take_while(|taken| *taken > 0).sum()
     }
 
-    /// Returns the job of a proposal. It is on the host with the fewest workers, if the pool starts
-    /// them itself; none if no host is free.
+    /// Creates a job from `proposal`. An SSH or local pool puts it on the host with the fewest
+    /// workers, or returns `None` if no host is free.
     fn place(
         &self,
         now: WallMs,
@@ -300,24 +306,25 @@ impl Pool {
             let jobs = self.jobs.values();
             jobs.filter(|job| job.host.as_deref() == Some(host)).count()
         };
-        let most = match definition.cores_milli {
-            // A worker has the whole host.
+        let workers_per_host_max = match definition.cores_milli {
+            // Without a core count, one worker takes the whole host.
             None => 1,
             Some(_) => usize::MAX,
         };
         let hosts = hosts.iter().copied().filter(|host| {
             let avoided = self.avoided_hosts.get(*host);
             let is_drained = self.has_host(&self.drained_hosts, host);
-            !is_drained && avoided.is_none_or(|until| *until <= now) && workers_on(host) < most
+            !is_drained && avoided.is_none_or(|until| *until <= now) && workers_on(host) < workers_per_host_max
         });
         let chosen = hosts.min_by_key(|host| workers_on(host))?;
         Some(Job::new(now, proposal.request, Some(chosen.to_owned())))
     }
 
     fn is_list_due(&self, now: WallMs, definition: &Definition) -> bool {
-        let usual = definition.system.list_interval_ms();
-        let in_doubt = self.jobs.values().any(|job| {
-            // A job is cancelled only after a list has shown it.
+        let default_interval = definition.system.list_interval_ms();
+        let is_uncertain = self.jobs.values().any(|job| {
+            // This includes jobs that are due for cancellation, because a listing must show a job
+            // before it is cancelled.
             job.id.is_none()
                 || job.missing > 0
                 || job.cancelled_ms.is_some()
@@ -325,22 +332,22 @@ impl Pool {
                     && (self.is_spent || job.is_drained(now) || job.is_surplus(now))
                 || job.is_useless(now, definition)
         });
-        let is_leaving = definition.desired == Desired::Removed;
+        let is_being_removed = definition.desired == Desired::Removed;
         let is_waiting = self.jobs.values().any(|job| job.connected_ms.is_none());
         let interval = match (
-            in_doubt || is_leaving || self.awaits_reason(now),
+            is_uncertain || is_being_removed || self.awaits_reason(now),
             is_waiting,
         ) {
-            (true, _) => usual.min(DOUBT_INTERVAL_MS),
-            (false, true) => usual,
+            (true, _) => default_interval.min(DOUBT_INTERVAL_MS),
+            (false, true) => default_interval,
             (false, false) => CALM_INTERVAL_MS,
         };
-        let has_question = !self.jobs.is_empty() || is_leaving || self.asked_ms == 0;
-        // A job that is submitted now is not listed yet.
+        let needs_listing = !self.jobs.is_empty() || is_being_removed || self.asked_ms == 0;
+        // Do not list in a round that submits a job, because the job might not show up yet.
         let is_submitting = self.jobs.values().any(|job| {
             job.state == JobState::Submitting && job.submitted_ms == now && job.reason.is_empty()
         });
-        has_question && !is_submitting && now >= self.asked_ms + interval
+        needs_listing && !is_submitting && now >= self.asked_ms + interval
     }
 }
 
@@ -355,21 +362,22 @@ impl Definition {
 }
 
 impl Job {
-    /// Whether no task has needed this job for a while. A short gap between two batches of tasks
-    /// must not cost a job its place in the queue.
+    /// Returns whether no task has needed this job for a while. The delay keeps a short gap between
+    /// two batches of tasks from costing the job its place in the queue.
     pub(crate) fn is_surplus(&self, now: WallMs) -> bool {
         self.unneeded_ms
             .is_some_and(|since| now.saturating_sub(since) >= UNNEEDED_MS)
     }
 
-    /// Whether this job will run no more tasks, but will not exit on its own.
+    /// Returns whether this job will run no more tasks but will not exit by itself.
     fn is_useless(&self, now: WallMs, definition: &Definition) -> bool {
         let idle_ms = self
             .live
             .idle_since_ms
             .map(|since| now.saturating_sub(since));
         if self.connected_ms.is_some() {
-            // The workers of a job with several nodes stay until all are idle.
+            // The workers of a multi-node job do not exit when idle, so the pool cancels the job
+            // once all of them are.
             return definition.nodes.is_some()
                 && !self.stays_when_idle
                 && idle_ms >= Some(definition.idle_ms);
@@ -380,15 +388,15 @@ impl Job {
     }
 }
 
-/// Takes as many tasks as one worker runs at once, and returns their number. Each kind has the
-/// limits that are expected for it.
-fn fill_worker(kinds: &mut [(&mut WaitingTasks, WorkerLimits)]) -> u64 {
+/// Subtracts from `groups` as many tasks as one worker can run at once, and returns their number.
+/// Each group is paired with the worker limits predicted for it.
+fn fill_worker(groups: &mut [(&mut WaitingTasks, WorkerLimits)]) -> u64 {
     let (mut used, mut used_counted, mut taken) = (Resources::default(), Counted::NONE, 0);
-    for (tasks, worker) in kinds {
+    for (tasks, worker) in groups {
         let (request, mut counted) = (tasks.request(), worker.counted.clone());
         counted.subtract(&used_counted, 1);
-        let room = request.times_in(&worker.shape.minus(&used), &counted);
-        let count = room.min(u32::try_from(tasks.count).unwrap_or(u32::MAX));
+        let capacity = request.times_in(&worker.shape.minus(&used), &counted);
+        let count = capacity.min(u32::try_from(tasks.count).unwrap_or(u32::MAX));
         let mut occupied = times(&request.resources, count.into());
         occupied.gpus = occupied
             .gpus
@@ -402,30 +410,30 @@ fn fill_worker(kinds: &mut [(&mut WaitingTasks, WorkerLimits)]) -> u64 {
 }
 
 /// Returns the total resources of `count` tasks.
-fn times(one: &Resources, count: u64) -> Resources {
-    let cores = u64::from(one.cores_milli).saturating_mul(count);
-    let gpus = u64::from(one.gpus).saturating_mul(count);
+fn times(per_task: &Resources, count: u64) -> Resources {
+    let cores = u64::from(per_task.cores_milli).saturating_mul(count);
+    let gpus = u64::from(per_task.gpus).saturating_mul(count);
     Resources {
         cores_milli: u32::try_from(cores).unwrap_or(u32::MAX),
         gpus: u32::try_from(gpus).unwrap_or(u32::MAX),
-        memory_bytes: one.memory_bytes.saturating_mul(count),
-        disk_bytes: one.disk_bytes.saturating_mul(count),
+        memory_bytes: per_task.memory_bytes.saturating_mul(count),
+        disk_bytes: per_task.disk_bytes.saturating_mul(count),
     }
 }
 
-/// The time that an instance of EC2 has to connect its worker.
+/// How long an EC2 instance may take to connect its worker.
 pub(crate) const INSTANCE_START_MS: u64 = 30 * 60_000;
 /// The time that a new worker needs to receive its tasks. Until then, the tasks count as waiting
 /// and the worker as pending.
 pub(crate) const SETTLE_MS: u64 = 5_000;
-/// Jobs whose workers may fail to reach the foreman before no more are submitted. One may be on a
+/// Submission stops once this many jobs cannot reach the foreman. A single failure may just be a
 /// bad node.
 const CUT_OFF_JOBS_MAX: usize = 2;
-/// The time for which an unused job stays although no task needs it.
+/// How long an unused job is kept after no task needs it any more.
 const UNNEEDED_MS: u64 = 20_000;
-/// The time that a cancelled job has to end.
+/// How long a cancelled job may take to exit before it is killed.
 const CANCEL_GRACE_MS: u64 = 60_000;
-/// Time between two lists while it is in doubt which jobs there are.
+/// Interval between listings while a job's state is uncertain.
 const DOUBT_INTERVAL_MS: u64 = 5_000;
-/// Time between two lists while every job has a connected worker.
+/// Interval between listings while every job has a connected worker.
 const CALM_INTERVAL_MS: u64 = 60_000;

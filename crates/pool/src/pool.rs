@@ -1,4 +1,4 @@
-//! The state of a pool, and how the batch system's replies update it.
+//! The state of a pool of batch jobs, and how worker connections and submission results update it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,71 +15,73 @@ use crate::{
     JobTime, SubmitBackoff, WallMs,
 };
 
-/// The state of a pool, which is also its stored format.
+/// The state of a pool. This struct is also the on-disk format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pool {
-    /// Jobs that may exist, by the number in their names.
+    /// The jobs that exist or may exist, keyed by the number in their names.
     pub jobs: BTreeMap<u64, Job>,
-    /// The last jobs that have ended, oldest first.
+    /// The most recently ended jobs, oldest first.
     pub ended: VecDeque<EndedJob>,
-    /// What the time of all ended jobs was used for.
+    /// How the time of all ended jobs was spent.
     #[serde(alias = "ended_hours")]
     pub ended_time: JobTime,
-    /// The core time and GPU time that all jobs have had so far.
+    /// Total core time and GPU time allocated to all jobs so far.
     #[serde(default)]
     pub paid: muster_proto::usage::Usage,
-    /// Whether the site's budget is spent. Only the jobs with running tasks stay.
+    /// Whether the site's budget is used up, in which case only jobs with running tasks are kept.
     #[serde(skip)]
     pub is_spent: bool,
-    /// Why no jobs are submitted at present, if so.
+    /// The pool-wide back-off after refused submissions.
     pub hold: SubmitBackoff,
-    /// Hosts on which no worker is to start. Only pools that choose hosts can heed them.
+    /// Hosts on which no worker should start. The pool itself can avoid them only if it chooses
+    /// hosts.
     pub drained_hosts: BTreeSet<String>,
-    /// The name of the host that keeps the pool, which is `localhost` among its hosts.
+    /// The real name of `localhost`: the host that manages the pool.
     #[serde(skip)]
     pub own_host: String,
-    /// The reason why the batch system could not be asked the last time, if so.
+    /// The error from the last job listing, or empty if it succeeded.
     #[serde(alias = "silence")]
     pub list_error: String,
-    /// Why it starts no worker for some waiting tasks; empty if it starts some for all.
+    /// Why the pool cannot serve some of the waiting tasks, or empty if it can serve all.
     pub misfit: String,
-    /// Why the last job has failed to start; empty once a worker has connected.
+    /// Why the last job failed to start. Cleared when a worker connects.
     pub last_failure: String,
-    /// A prolog failure despite which the latest worker started.
+    /// An error from the user's prolog script that did not prevent a worker from starting.
     pub warning: String,
-    /// The warning that a job has got nodes without a worker.
+    /// A warning that a job was allocated nodes on which no worker runs.
     pub unused_nodes: String,
-    /// The number of jobs beyond which the batch system has refused one.
+    /// The batch system's job limit, as inferred from refusals.
     pub(crate) ceiling: Option<Ceiling>,
     /// Host exclusion lists that jobs have failed to satisfy.
     pub(crate) unserved: Vec<UnservedExclusion>,
-    /// Why jobs have lately ended.
+    /// The causes of recent job terminations.
     #[serde(skip)]
     pub(crate) ends: JobEnds,
     /// The back-off of each rejected request. Jobs with other requests are still submitted.
     pub(crate) request_holds: Vec<(JobRequest, SubmitBackoff)>,
-    /// What workers have offered, oldest first.
+    /// The resources that earlier workers offered, oldest first.
     pub(crate) samples: Vec<Sample>,
-    /// The proof that jobs work. It is dropped when a job fails to start.
+    /// The last job whose worker connected, which shows that jobs work. Cleared when a job fails to
+    /// start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) working_job: Option<WorkingJob>,
     /// The highest job number used so far.
     pub(crate) last: u64,
-    /// The time since which tasks have waited although the pool has had a worker.
+    /// Since when tasks have been waiting continuously while `working_job` was set.
     #[serde(skip)]
     pub(crate) growing_since_ms: Option<WallMs>,
-    /// One-core tasks that a worker has run side by side.
+    /// The slot count of the latest worker whose job did not request cores.
     pub(crate) worker_slots: u32,
     /// When jobs were last listed; 0 forces a listing.
     pub(crate) asked_ms: WallMs,
-    /// Whether the last list had none of its jobs.
+    /// Whether the last listing contained none of the pool's jobs.
     pub(crate) is_empty: bool,
-    /// Jobs in a row that ended before their workers connected.
+    /// Number of consecutive jobs that ended before their workers connected.
     failed_starts: u32,
     /// Hosts on which a worker failed to start, and until when each is avoided.
     pub(crate) avoided_hosts: BTreeMap<String, WallMs>,
-    /// What has happened and is not in the event log yet.
+    /// Events not yet written to the event log.
     #[serde(skip)]
     pub(crate) events: Vec<JobEvent>,
 }
@@ -93,14 +95,14 @@ pub struct WorkerUse {
     pub tasks: u32,
 }
 
-/// A batch system's number of a job.
+/// The id that a batch system assigns to a job.
 pub type JobNumber = String;
 
-/// The identity of a job in its batch system.
+/// A job id, qualified by its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobId {
     pub number: JobNumber,
-    /// The cluster that has given the number, if the system has named one.
+    /// The cluster that assigned the id, if the batch system reported one.
     pub cluster: Option<String>,
 }
 
@@ -114,7 +116,8 @@ impl From<JobNumber> for JobId {
 }
 
 impl Pool {
-    /// Records that the pool's keeper has restarted, so the next job list may contain unknown jobs.
+    /// Resets the non-persistent state after a restart, and forces a listing because unknown jobs
+    /// may exist.
     pub fn restart(&mut self) {
         self.asked_ms = 0;
         self.jobs
@@ -122,7 +125,7 @@ impl Pool {
             .for_each(|job| job.live = LiveJob::default());
     }
 
-    /// Forgets refusals and learned limits if the user has resumed the pool since.
+    /// Forgets refusals and learned limits if the user has resumed the pool since the last call.
     pub(crate) fn reset_if_resumed(&mut self, resumed: u32) {
         if self.hold.reset_if_resumed(resumed) {
             self.request_holds.clear();
@@ -132,7 +135,8 @@ impl Pool {
             self.avoided_hosts.clear();
             self.last_failure.clear();
             self.failed_starts = 0;
-            // Workers that cannot connect keep the address that the user may have corrected.
+            // Mark jobs that cannot connect as failed so that they are replaced. They would keep
+            // using an address that the user may have just corrected.
             for job in self
                 .jobs
                 .values_mut()
@@ -143,7 +147,7 @@ impl Pool {
         }
     }
 
-    /// Notes why a job has not started its worker, as its output says.
+    /// Records why a job failed to start its worker, as found in its output.
     pub fn explain_failure(&mut self, number: u64, failure: &str) {
         let ended = self
             .ended
@@ -156,7 +160,7 @@ impl Pool {
         }
     }
 
-    /// Notes which workers are connected, by their names.
+    /// Updates the jobs from the currently connected `workers`, which are keyed by name.
     pub fn observe(
         &mut self,
         now: WallMs,
@@ -167,9 +171,9 @@ impl Pool {
         let (mut changes, mut lost) = (Vec::new(), Vec::new());
         for (number, job) in &mut self.jobs {
             let worker = job.observe_workers(now, &definition.job_name(*number), workers);
-            let busy = worker
+            let utilisation = worker
                 .map(|worker| u64::from(worker.tasks) * 1_000 / u64::from(worker.slots.max(1)));
-            job.account(now, busy);
+            job.account(now, utilisation);
             let slots = worker.map(|worker| worker.slots);
             self.paid = self
                 .paid
@@ -224,7 +228,8 @@ impl Pool {
         }
         for (number, change) in changes {
             if change == JobChange::Connected {
-                // Some sites limit the jobs that wait.
+                // Try another job now that this job has left the queue, because some sites limit
+                // only queued jobs.
                 self.retry_ceiling();
             }
             self.note(now, number, change);
@@ -242,20 +247,20 @@ impl Pool {
                 (job.id, job.cluster) = (Some(id.number), id.cluster);
                 job.live.has_fresh_number = true;
                 if job.state == JobState::Submitting {
-                    // A host has no queue.
+                    // A worker on an SSH or local host starts at once, without a queue.
                     job.state = match job.host {
                         Some(_) => JobState::Running,
                         None => JobState::Waiting,
                     };
                 }
             }
-            // The next listing shows whether the job exists.
+            // Keep the job, because only the next listing can show whether it exists.
             Err(text) => job.reason = text,
         }
         self.check_ceiling();
     }
 
-    /// Notes that a trial submission was refused: no job is there.
+    /// Records that a submission was definitely refused. Removes the job and backs off.
     pub fn refused(&mut self, now: WallMs, definition: &Definition, number: u64, reason: &str) {
         let change = JobChange::Refused {
             reason: reason.to_owned(),
@@ -271,7 +276,7 @@ impl Pool {
         } else if self.note_ceiling(now, definition, &job, reason) {
             // The pool keeps its other jobs, and replaces them as they end.
         } else if BatchSystem::is_job_limit(reason) {
-            // This is temporary, because the user's other jobs will end.
+            // Only postpone, because the limit frees up as the user's other jobs end.
             if !self.hold.is_on(now) {
                 self.hold.postpone(now, reason);
             }
@@ -282,8 +287,8 @@ impl Pool {
         }
     }
 
-    /// Backs off from a request that is larger than the smallest, so that it blocks no other tasks.
-    /// Returns `false` if the whole pool has to back off.
+    /// Backs off from one larger-than-minimal request, so that jobs for other tasks can still be
+    /// submitted. Returns `false` if the whole pool must back off instead.
     fn hold_request(
         &mut self,
         now: WallMs,
@@ -293,7 +298,7 @@ impl Pool {
     ) -> bool {
         let is_new = self.request_holds.iter().all(|(held, _)| *held != request);
         if let Some(limit_ms) = request.time_limit_ms.filter(|_| is_new) {
-            // This rejection implies the rejections of longer jobs.
+            // Drop the entries for longer time limits, because this rejection implies them.
             self.request_holds.retain(|(held, _)| {
                 held.shape != request.shape || held.time_limit_ms < Some(limit_ms)
             });
@@ -309,7 +314,8 @@ impl Pool {
             .iter_mut()
             .find(|(held, _)| *held == request);
         held.map(|(_, hold)| {
-            // Jobs that were submitted together are refused together.
+            // Count only one refusal, because jobs that were submitted together are all refused
+            // together.
             if !hold.is_on(now) {
                 hold.refuse(now, reason);
             }
@@ -317,8 +323,7 @@ impl Pool {
         .is_some()
     }
 
-    /// Whether this pool equals `other`, ignoring the accounting of job time, which is derived from
-    /// the rest.
+    /// Returns whether this pool equals `other`, ignoring time accounting and other derived state.
     pub fn is_like(&self, other: &Pool) -> bool {
         let without_time = |pool: &Pool| {
             let mut pool = pool.clone();
@@ -350,7 +355,7 @@ impl Pool {
         if job.has_connected {
             self.ends.note_last_state(number, &job);
         } else {
-            // Its worker may have come and gone between two looks.
+            // Investigate anyway, because the worker may have connected and left between two polls.
             let end = LostJob {
                 job: &job,
                 at_ms: now,
@@ -385,7 +390,8 @@ impl Pool {
         }
     }
 
-    /// Backs off after several jobs in a row have ended without a worker, and then after each.
+    /// Counts a job that ended without a worker. Backs off after `FAILED_STARTS_MAX` consecutive
+    /// failures, and again after each further failure.
     fn count_failed_start(&mut self, now: WallMs, job: &Job) {
         if let Some(host) = &job.host {
             self.avoided_hosts.insert(host.clone(), now + AVOIDED_MS);
@@ -395,31 +401,31 @@ impl Pool {
         }
         self.working_job = None;
         self.failed_starts += 1;
-        let is_due = if self.hold.is_probing() {
+        let should_back_off = if self.hold.is_probing() {
             job.submitted_ms >= self.hold.until_ms
         } else {
             self.failed_starts >= FAILED_STARTS_MAX
         };
-        if is_due {
-            let why = if self.last_failure.is_empty() {
+        if should_back_off {
+            let details = if self.last_failure.is_empty() {
                 "`muster pool log` shows why"
             } else {
                 &self.last_failure
             };
             let reason = format!(
-                "{} jobs in a row ended before their workers connected; {why}",
+                "{} jobs in a row ended before their workers connected; {details}",
                 self.failed_starts
             );
             self.hold.refuse(now, &reason);
         }
     }
 
-    /// Whether the batch system has said that it has no job of this pool.
+    /// Returns whether a listing has confirmed that none of the pool's jobs remain.
     pub fn is_gone(&self) -> bool {
         self.jobs.is_empty() && self.is_empty
     }
 
-    /// What the time of all jobs was used for.
+    /// Returns how the time of all current and ended jobs was spent.
     pub fn time(&self) -> JobTime {
         let mut time = self.ended_time;
         self.jobs.values().for_each(|job| time.add(&job.time));
@@ -428,7 +434,8 @@ impl Pool {
 }
 
 impl Job {
-    /// Counts the connected workers of the job with this name. Returns their sum, if there is any.
+    /// Counts the connected workers of the job `name`. Returns their combined load, or `None` if
+    /// there are none.
     fn observe_workers(
         &mut self,
         now: WallMs,
@@ -436,12 +443,12 @@ impl Job {
         workers: &BTreeMap<String, WorkerUse>,
     ) -> Option<WorkerUse> {
         // `/` sorts right after `.`, so this range covers all names with the prefix `NAME.`.
-        let of_nodes = workers
+        let node_workers = workers
             .range(format!("{name}.")..format!("{name}/"))
             .map(|(_, worker)| worker);
         let mut sum = WorkerUse { slots: 0, tasks: 0 };
         (self.workers, self.live.idle_workers) = (0, 0);
-        for worker in of_nodes.chain(workers.get(name)) {
+        for worker in node_workers.chain(workers.get(name)) {
             self.workers += 1;
             self.live.idle_workers += u32::from(worker.tasks == 0);
             sum.slots = sum.slots.saturating_add(worker.slots);
@@ -455,11 +462,13 @@ impl Job {
     }
 }
 
-/// Requests with a back-off of their own. A system that refuses more probably refuses all.
+/// Maximum number of requests with their own back-off. A batch system that refuses more is probably
+/// refusing everything.
 const REQUEST_HOLDS_MAX: usize = 8;
-/// The time from the last task of a worker that is told to exit to the end of its link.
+/// How long a terminated worker may take to disconnect after its last task. Only a disconnect
+/// within this time is investigated.
 const LEAVING_MS: u64 = 15_000;
-/// Jobs in a row that may end before their workers connect.
+/// Number of consecutive failed starts after which the pool backs off.
 const FAILED_STARTS_MAX: u32 = 3;
 /// How long a host is avoided after a worker failed to start there.
 const AVOIDED_MS: u64 = 600_000;

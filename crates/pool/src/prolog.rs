@@ -1,14 +1,16 @@
-//! The part of a job's script that runs the user's prolog.
+//! Generates the part of a job script that runs the prolog: the user's shell commands that prepare
+//! the environment before the worker starts.
 
 use muster_proto::text::shell::quote;
 
 use crate::Definition;
 
-/// What a job prints when its prolog fails.
+/// Prefix of the message that a job prints when its prolog fails.
 const FAILED: &str = "the prolog failed: ";
 
-/// Returns the lines that start the script at `path` again in a login bash, if the node has one.
-/// Only such a shell knows `module` and `conda`. The inherited search path stays in front.
+/// Returns shell code that re-executes the script at `path` in a bash login shell, if the node has
+/// bash. This is needed because `module` and `conda` are only defined in login shells. The
+/// inherited `PATH` keeps priority.
 pub(crate) fn login_lines(path: &str) -> String {
     format!(
         r#"if [ "${{1-}}" = --login ]; then
@@ -21,9 +23,10 @@ fi
     )
 }
 
-/// Returns the lines that run a prolog. They report a failure, and end the job if the pool checks that.
+/// Returns shell code that runs `prolog`. The code reports a failure, and also exits if
+/// `definition.checks_prolog` is set.
 pub(crate) fn prolog_lines(definition: &Definition, prolog: &str) -> String {
-    let (then, in_sh) = if definition.checks_prolog {
+    let (on_failure, plain_sh_code) = if definition.checks_prolog {
         (
             "exit 1",
             "trap 'muster_failed \"$muster_prolog\" $?' EXIT\nset -e\neval \"$muster_prolog\n:\"\nset +e\ntrap - EXIT\n",
@@ -37,10 +40,10 @@ pub(crate) fn prolog_lines(definition: &Definition, prolog: &str) -> String {
     format!(
         r#"muster_prolog={}
 muster_checked={}
-muster_failed() {{ printf 'muster: {FAILED}`%s` ended with code %s\n' "$1" "$2" >&2; {then}; }}
+muster_failed() {{ printf 'muster: {FAILED}`%s` ended with code %s\n' "$1" "$2" >&2; {on_failure}; }}
 if [ "${{1-}}" = --login ]; then
 {}else
-{in_sh}fi
+{plain_sh_code}fi
 "#,
         quote(prolog),
         quote(&unguarded_statements(prolog)),
@@ -48,7 +51,8 @@ if [ "${{1-}}" = --login ]; then
     )
 }
 
-/// Returns the statements that do not handle a failure themselves, each on a line.
+/// Returns the prolog's statements that have no error handling of their own (`||` or a condition),
+/// one per line and with normalised whitespace.
 fn unguarded_statements(prolog: &str) -> String {
     let is_condition = |statement: &str| {
         matches!(
@@ -59,13 +63,13 @@ fn unguarded_statements(prolog: &str) -> String {
     let statements = prolog
         .split(['\n', ';'])
         .filter(|statement| !statement.contains("||") && !is_condition(statement));
-    let words = |statement: &str| {
+    let normalize = |statement: &str| {
         Vec::from_iter(statement.replace("&&", " && ").split_whitespace()).join(" ")
     };
-    Vec::from_iter(statements.map(words)).join("\n")
+    Vec::from_iter(statements.map(normalize)).join("\n")
 }
 
-/// Returns what the output of a job says about the failure of its prolog, if it has failed.
+/// Returns the prolog's failure message in a job's output, if there is one.
 pub fn prolog_failure(output: &str) -> Option<&str> {
     let mut lines = output
         .lines()

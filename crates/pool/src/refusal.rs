@@ -1,4 +1,7 @@
-//! Decides whether a pool can start a worker for tasks, and says why not.
+//! Proposes a batch job for a group of waiting tasks, or explains why the pool cannot serve them.
+//!
+//! Requests that the batch system has refused are remembered in `Pool::request_holds`, so that
+//! smaller or shorter jobs are tried instead.
 
 use muster_proto::Resources;
 use muster_proto::Span;
@@ -12,14 +15,15 @@ use crate::{Definition, Desired, JobRequest, Pool, SubmitBackoff, WallMs};
 #[derive(Debug)]
 pub(crate) struct ProposedJob<'a> {
     pub request: JobRequest,
-    /// The hosts that suit the tasks, if the pool chooses hosts.
+    /// The hosts that can run the tasks, for SSH and local pools.
     pub hosts: Option<Vec<&'a str>>,
     /// Whether the fit is unconfirmed until a first worker connects.
     pub is_guess: bool,
 }
 
 impl Pool {
-    /// Returns why a new worker would take none of these tasks, or why their job is refused.
+    /// Returns why the pool cannot serve `tasks`: either a new worker would not fit them, or their
+    /// job was refused.
     pub fn refusal(
         &self,
         now: WallMs,
@@ -29,7 +33,7 @@ impl Pool {
         self.propose(now, definition, tasks).err()
     }
 
-    /// Returns why the pool starts no workers at all.
+    /// Returns what currently keeps the pool from starting workers, if anything.
     pub fn obstacle(&self, now: WallMs, definition: &Definition) -> Option<String> {
         let (name, reason) = (&definition.name, &self.hold.reason);
         if definition.desired != Desired::Running {
@@ -49,13 +53,14 @@ impl Pool {
         }
     }
 
-    /// Returns why the worker of a job does not reach the foreman.
+    /// Returns the error of any job whose worker cannot reach the foreman.
     pub fn connect_error(&self) -> Option<&str> {
         let mut errors = self.jobs.values().map(|job| job.connect_error.as_str());
         errors.find(|error| !error.is_empty())
     }
 
-    /// Returns why some or all jobs are not submitted again until the user resumes the pool.
+    /// Returns the refusal that has stopped some or all submissions until the user resumes the
+    /// pool.
     pub fn final_refusal(&self) -> Option<&str> {
         let mut holds = self
             .request_holds
@@ -67,8 +72,9 @@ impl Pool {
             .map(|hold| hold.reason.as_str())
     }
 
-    /// Returns `tasks` with the largest size that any of the `waiting` tasks of their step needs, so
-    /// that one job can run all these tasks. Sizes that the pool cannot provide do not count.
+    /// Returns `tasks` enlarged to the largest size among the `waiting` tasks in the same size
+    /// class (step), so that one job can run all of them. Ignores sizes that the pool cannot
+    /// provide.
     pub(crate) fn largest_of_step(
         &self,
         now: WallMs,
@@ -77,32 +83,34 @@ impl Pool {
         waiting: &[WaitingTasks],
     ) -> WaitingTasks {
         let (mut largest, step) = (tasks.clone(), tasks.size().step());
-        // Reserve the last entries of `request_holds` for requests that tasks cannot run without.
+        // Do not enlarge the request once several have been refused. The remaining entries of
+        // `request_holds` are reserved for requests that tasks cannot run without.
         if definition.system.hosts().is_some() || self.request_holds.len() >= HALVINGS_MAX {
             return largest;
         }
-        let at_once = self.tasks_per_job(definition, tasks);
+        let concurrency = self.tasks_per_job(definition, tasks);
         for other in waiting {
-            let is_of_step =
+            let is_same_class =
                 other.size().step() == step && other.with_size(tasks.size()).is_like(tasks);
-            // Larger tasks that fit into the job will run in it, and must not leave its cores idle.
-            let shares_job = other.count >= at_once
-                && at_once > 1
+            // Also size the job for tasks that only need more memory. They will run in it anyway,
+            // and would otherwise leave its cores idle.
+            let shares_job = other.count >= concurrency
+                && concurrency > 1
                 && definition.serves(other)
                 && Resources {
                     memory_bytes: tasks.resources.memory_bytes,
                     ..other.resources
                 } == tasks.resources
                 && other.resources.memory_bytes
-                    <= tasks.resources.memory_bytes.saturating_mul(at_once);
-            if other.size().fits(&largest.size()) || !(is_of_step || shares_job) {
+                    <= tasks.resources.memory_bytes.saturating_mul(concurrency);
+            if other.size().fits(&largest.size()) || !(is_same_class || shares_job) {
                 continue;
             }
             let larger = tasks.with_size(largest.size().max_each(other.size()));
             let may_be_granted = |ProposedJob { request, .. }| {
-                let mut refused = self.request_holds.iter().map(|(held, _)| held);
-                !refused.any(|held| {
-                    held.shape.fits(&request.shape) && held.time_limit_ms <= request.time_limit_ms
+                let mut refused = self.request_holds.iter().map(|(refused_request, _)| refused_request);
+                !refused.any(|refused_request| {
+                    refused_request.shape.fits(&request.shape) && refused_request.time_limit_ms <= request.time_limit_ms
                 })
             };
             if self
@@ -112,8 +120,8 @@ impl Pool {
                 largest = larger;
             }
         }
-        if at_once > 1 && largest.size() != tasks.size() {
-            // Still larger tasks may fit into the enlarged job.
+        if concurrency > 1 && largest.size() != tasks.size() {
+            // Repeat, because even larger tasks may fit into the enlarged job.
             return self.largest_of_step(now, definition, &largest, waiting);
         }
         largest
@@ -140,11 +148,11 @@ impl Pool {
             return Err(reason);
         }
         let mut worker = self.expect(definition, &request, None, tasks);
-        let is_short = tasks.misfit(&worker.limits, Span::ZERO) == Some(Misfit::Time);
-        let needs_time = definition.asks_for_time && tasks.time_limit().is_some() || is_short;
-        // A worker with an unknown time limit may have the same limit that the tasks have already
-        // exceeded.
-        let required = required_time(tasks).filter(|_| is_short || worker.limits.time.is_none());
+        let is_too_short = tasks.misfit(&worker.limits, Span::ZERO) == Some(Misfit::Time);
+        let needs_time = definition.asks_for_time && tasks.time_limit().is_some() || is_too_short;
+        // Also request more time if the worker's limit is unknown, because it may be the limit that
+        // the tasks have already exceeded.
+        let required = required_time(tasks).filter(|_| is_too_short || worker.limits.time.is_none());
         if let Some(required) = required.filter(|_| definition.may_ask_for_time()) {
             request = self.longer_request(now, request, required)?;
             worker = self.expect(definition, &request, None, tasks);
@@ -156,7 +164,7 @@ impl Pool {
         match self
             .request_holds
             .iter()
-            .find(|(held, hold)| *held == request && hold.is_on(now))
+            .find(|(refused_request, hold)| *refused_request == request && hold.is_on(now))
         {
             Some((_, hold)) => Err(format!(
                 "the job that some waiting tasks need was refused: {}",
@@ -173,36 +181,38 @@ impl Pool {
     /// Returns the request for as many tasks as a job can serve. Each rejection halves the request,
     /// because it may exceed every node's cores or memory.
     fn widest_request(&self, definition: &Definition, tasks: &WaitingTasks) -> JobRequest {
-        let most = self.tasks_per_job(definition, tasks);
+        let max_tasks = self.tasks_per_job(definition, tasks);
         let mut requests = (0..HALVINGS_MAX)
-            .map(|halvings| JobRequest::for_tasks(definition, tasks, (most >> halvings).max(1)));
+            .map(|halvings| JobRequest::for_tasks(definition, tasks, (max_tasks >> halvings).max(1)));
         let accepted = requests.find(|request| {
             self.request_holds
                 .iter()
-                .all(|(held, _)| held.shape != request.shape)
+                .all(|(refused_request, _)| refused_request.shape != request.shape)
         });
-        // Reserve the last entries of `request_holds` for requests that tasks cannot run without.
+        // Fall back to a single task's size once several requests have been refused. The remaining
+        // entries of `request_holds` are reserved for requests that tasks cannot run without.
         accepted
             .filter(|_| self.request_holds.len() <= HALVINGS_MAX)
             .unwrap_or_else(|| JobRequest::for_tasks(definition, tasks, 1))
     }
 
-    /// Returns the longest job that the batch system has not refused, for tasks that need more than
-    /// `required`.
+    /// Returns the request with the longest time limit that has not been refused, for tasks that
+    /// need more than `required`.
     fn longer_request(
         &self,
         now: WallMs,
-        usual: JobRequest,
+        base_request: JobRequest,
         required: Span,
     ) -> Result<JobRequest, String> {
         let mut reason = "";
-        for request in usual.with_longer_times(required.0.div_ceil(1_000)) {
-            // A rejection must stay in effect until all shorter limits have been tried.
-            let rules_out = |(held, hold): &&(JobRequest, SubmitBackoff)| {
-                held.shape == request.shape
-                    && held.time_limit_ms <= request.time_limit_ms
+        for request in base_request.with_longer_times(required.0.div_ceil(1_000)) {
+            // Keep a rejection in effect beyond its back-off, so that there is time to try all
+            // shorter limits.
+            let rules_out = |(refused_request, hold): &&(JobRequest, SubmitBackoff)| {
+                refused_request.shape == request.shape
+                    && refused_request.time_limit_ms <= request.time_limit_ms
                     && (hold.is_final || now < hold.until_ms + TIME_REFUSAL_MS)
-                    && (held.time_limit_ms.is_some() || hold.is_on(now))
+                    && (refused_request.time_limit_ms.is_some() || hold.is_on(now))
             };
             match self.request_holds.iter().find(rules_out) {
                 Some((_, hold)) => reason = &hold.reason,
@@ -230,7 +240,8 @@ impl Pool {
         if hosts.is_empty() {
             return Err(reason);
         }
-        // Each host has limits of its own.
+        // Not treated as a guess, because waiting for one host's worker would reveal nothing about
+        // the other hosts.
         Ok(ProposedJob {
             request,
             hosts: Some(hosts),
@@ -240,7 +251,7 @@ impl Pool {
 }
 
 impl Definition {
-    /// Whether the pool's workers run tasks of the submitter of `tasks`.
+    /// Returns whether the pool's workers accept tasks from the person who submitted `tasks`.
     pub(crate) fn serves(&self, tasks: &WaitingTasks) -> bool {
         self.person
             .as_deref()
@@ -248,7 +259,7 @@ impl Definition {
     }
 }
 
-/// Returns the time that tasks need at least, if they have used up a shorter job.
+/// Returns the minimum run time of tasks that have already exceeded a shorter job's time limit.
 fn required_time(tasks: &WaitingTasks) -> Option<Span> {
     match tasks.time_need? {
         TimeNeed::Required(span) => Some(span.max(tasks.time_limit().unwrap_or_default())),
@@ -256,18 +267,18 @@ fn required_time(tasks: &WaitingTasks) -> Option<Span> {
     }
 }
 
-/// Says why a new worker takes none of the tasks.
+/// Checks that `worker` can run `tasks`, and explains the mismatch if not.
 fn check_fit(tasks: &WaitingTasks, worker: &WorkerLimits) -> Result<(), String> {
     let Some(misfit) = tasks.misfit(worker, Span::ZERO) else {
         return Ok(());
     };
     let (task, shape) = (&tasks.resources, &worker.shape);
     let cores = |milli: u32| f64::from(milli) / 1e3;
-    let bytes = |what: &str, needed: u64, has: u64| {
+    let bytes = |resource: &str, needed: u64, available: u64| {
         format!(
-            "tasks need {} MiB of {what}, and its workers have {} MiB",
+            "tasks need {} MiB of {resource}, and its workers have {} MiB",
             needed.div_ceil(1 << 20),
-            has >> 20
+            available >> 20
         )
     };
     Err(match misfit {
@@ -302,7 +313,7 @@ fn check_fit(tasks: &WaitingTasks, worker: &WorkerLimits) -> Result<(), String> 
     })
 }
 
-/// The time after its back-off for which a refused time limit rules out longer ones.
+/// How long after its back-off a refused time limit continues to rule out longer limits.
 const TIME_REFUSAL_MS: u64 = 3_600_000;
-/// The sizes that are tried before that of a single task.
+/// Number of successively halved request sizes to try before falling back to a single task's size.
 const HALVINGS_MAX: usize = 4;

@@ -1,9 +1,9 @@
 //! Shuts down running jobs without killing their tasks.
 //!
-//! A job is **retired** if a full pool needs its place for another kind of worker, or if its tasks
-//! went elsewhere before it started. The foreman gives the workers of a retired job no more tasks,
-//! and the pool cancels the job when they are idle. Each plan decides again, so a job returns to
-//! service if the reason disappears.
+//! A job is **retired** if the pool is full and needs a different kind of worker, or if the job's
+//! tasks ran elsewhere before it started. The foreman gives a retired job's workers no more tasks,
+//! and the pool cancels the job once they are idle. The decision is repeated in every planning
+//! round, so a job returns to service if the reason disappears.
 //!
 //! A job is also retired if it has too little memory to use its cores. This happens to the first
 //! jobs on exclusive nodes, which are submitted before the pool knows the size of a node.
@@ -19,7 +19,8 @@ use crate::{Definition, Desired, Job, Pool, WallMs};
 impl Pool {
     /// Returns the numbers of the jobs whose workers should get no more tasks.
     pub fn retired_jobs(&self) -> impl Iterator<Item = u64> {
-        // The foreman may not have noticed yet that the worker of an ended job is gone.
+        // Include ended jobs, because the foreman may not have noticed yet that their workers are
+        // gone.
         let ended = self.ended.iter().map(|ended| (&ended.number, &ended.job));
         let retired = self
             .jobs
@@ -29,8 +30,8 @@ impl Pool {
         retired.map(|(number, _)| *number)
     }
 
-    /// Chooses the retired jobs. `waiting` has the tasks that no job will take, in the order of
-    /// service.
+    /// Decides which jobs are retired. `waiting` lists, in scheduling order, the tasks that no
+    /// existing job will take.
     pub(crate) fn retire_jobs(
         &mut self,
         now: WallMs,
@@ -39,7 +40,8 @@ impl Pool {
     ) {
         let mut retired = BTreeSet::new();
         if definition.desired == Desired::Running {
-            // One worker stays for the usual idle time, so that the next task need not queue.
+            // Spare the oldest worker until its idle timeout, so that the next task need not wait
+            // in the batch queue.
             let others = self.working_jobs().skip(1);
             let surplus = others.filter(|(_, job)| job.is_surplus(now) && !job.stays_when_idle);
             retired.extend(surplus.map(|(number, _)| *number));
@@ -70,14 +72,14 @@ impl Pool {
         if self.hold.is_on(now) || definition.system.has_whole_hosts() {
             return Vec::new();
         }
-        let kinds = waiting.iter().filter(|tasks| tasks.count > 0);
+        let groups = waiting.iter().filter(|tasks| tasks.count > 0);
         let proposals = Vec::from_iter(
-            kinds.filter_map(|tasks| Some((tasks, self.propose(now, definition, tasks).ok()?))),
+            groups.filter_map(|tasks| Some((tasks, self.propose(now, definition, tasks).ok()?))),
         );
         let capacity = |job: &Job, tasks: &WaitingTasks| {
             self.take(now, definition, job, 1, &mut [tasks.clone()])
         };
-        // Replacing a job with an equal job would repeat without end.
+        // Compute the actual replacement, to avoid endlessly replacing a job with an identical one.
         let replacement = || {
             let sized = self.largest_of_step(now, definition, proposals.first()?.0, waiting);
             Some(self.propose(now, definition, &sized).ok()?.request.shape)
@@ -114,7 +116,7 @@ impl Pool {
             .collect()
     }
 
-    /// Adds the jobs whose places a full pool needs for the next waiting tasks.
+    /// Adds to `retired` the jobs that a full pool must give up to serve the next waiting tasks.
     fn make_way(
         &self,
         now: WallMs,
@@ -127,7 +129,7 @@ impl Pool {
             .filter(|tasks| tasks.count > 0)
             .find_map(|tasks| {
                 let proposal = self.propose(now, definition, tasks).ok()?;
-                // No worker is given up for a job that the batch system has refused before.
+                // Never give up a worker for a request that the batch system has refused before.
                 let was_refused = self
                     .request_holds
                     .iter()
@@ -137,7 +139,7 @@ impl Pool {
         let Some((tasks, proposal)) = next else {
             return;
         };
-        let taken_by = |job: &Job| {
+        let capacity_of = |job: &Job| {
             self.take(
                 now,
                 definition,
@@ -146,28 +148,28 @@ impl Pool {
                 &mut [tasks.clone()],
             )
         };
-        let staying = self
+        let active_jobs = self
             .jobs
             .iter()
             .filter(|(_, job)| job.cancelled_ms.is_none());
-        let (fitting, mut unfit): (Vec<_>, Vec<_>) =
-            staying.partition(|(_, job)| taken_by(job) > 0);
-        let mut leaving = self.jobs.len() - fitting.len() - unfit.len() + retired.len();
-        let each = taken_by(&Job::new(now, proposal.request, None)).max(1);
-        let of_step = waiting.iter().filter(|other| {
+        let (fitting_jobs, mut unfit_jobs): (Vec<_>, Vec<_>) =
+            active_jobs.partition(|(_, job)| capacity_of(job) > 0);
+        let mut leaving_count = self.jobs.len() - fitting_jobs.len() - unfit_jobs.len() + retired.len();
+        let tasks_per_job = capacity_of(&Job::new(now, proposal.request, None)).max(1);
+        let same_size_class = waiting.iter().filter(|other| {
             other.size().step() == tasks.size().step()
                 && tasks.size().fits(&other.size())
                 && (other.master, other.priority) == (tasks.master, tasks.priority)
                 && other.size() != tasks.size()
                 && other.with_size(tasks.size()).is_like(tasks)
         });
-        let count = of_step.fold(tasks.count, |sum, other| sum.saturating_add(other.count));
-        let needed = usize::try_from(count.div_ceil(each)).unwrap_or(usize::MAX);
-        unfit.retain(|(_, job)| {
+        let count = same_size_class.fold(tasks.count, |sum, other| sum.saturating_add(other.count));
+        let jobs_needed = usize::try_from(count.div_ceil(tasks_per_job)).unwrap_or(usize::MAX);
+        unfit_jobs.retain(|(_, job)| {
             job.connected_ms
                 .is_some_and(|since| since + SETTLE_MS <= now)
         });
-        unfit.sort_unstable_by_key(|(number, job)| {
+        unfit_jobs.sort_unstable_by_key(|(number, job)| {
             (
                 job.stays_when_idle,
                 job.live.idle_since_ms.is_none(),
@@ -175,18 +177,19 @@ impl Pool {
                 **number,
             )
         });
-        for (number, job) in unfit {
+        for (number, job) in unfit_jobs {
             let is_idle = job.live.idle_since_ms.is_some();
-            // Busy workers are replaced in doubling steps, and only by workers that can run their
-            // tasks too. Otherwise two kinds of tasks would keep replacing each other's workers.
-            let may_go = if fitting.is_empty() && leaving == 0 {
+            // Retire at most as many busy workers as already fit, so that their number doubles each
+            // time, and only if the replacements can run their tasks too. Otherwise two kinds of
+            // tasks would keep displacing each other's workers.
+            let may_retire = if fitting_jobs.is_empty() && leaving_count == 0 {
                 true
             } else {
                 !job.stays_when_idle
-                    && (is_idle || leaving < fitting.len() && proposal.is_larger_than(job))
+                    && (is_idle || leaving_count < fitting_jobs.len() && proposal.is_larger_than(job))
             };
-            if may_go && leaving < needed && retired.insert(*number) {
-                leaving += 1;
+            if may_retire && leaving_count < jobs_needed && retired.insert(*number) {
+                leaving_count += 1;
             }
         }
     }
@@ -200,7 +203,8 @@ impl Pool {
 }
 
 impl ProposedJob<'_> {
-    /// Whether this proposal requests at least the resources of `job`, and more of at least one.
+    /// Returns whether this proposal requests at least the resources of `job`, and more of at least
+    /// one resource.
     fn is_larger_than(&self, job: &Job) -> bool {
         self.hosts.is_none()
             && job.shape != self.request.shape
@@ -209,8 +213,8 @@ impl ProposedJob<'_> {
 }
 
 impl Job {
-    /// Whether this job is idle, and was retired so long ago that no task assignment can be in
-    /// flight.
+    /// Returns whether this job is idle, and was retired long enough ago that no task assignment
+    /// can still be in flight.
     pub(crate) fn is_drained(&self, now: WallMs) -> bool {
         self.live.idle_since_ms.is_some()
             && self

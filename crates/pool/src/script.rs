@@ -1,4 +1,4 @@
-//! The shell script of a job.
+//! Generates the shell script that a pool's batch job runs to start its worker.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ use crate::{BatchSystem, Definition, Job};
 /// The shell script in a job's directory that exports the foreman's environment.
 pub const ENVIRONMENT_FILE: &str = "environment";
 
-/// Names and files of a job, as its host sees them.
+/// The names and paths that a job script uses, as seen from the job's host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JobFiles {
     /// The name of the job and its worker.
@@ -22,17 +22,20 @@ pub struct JobFiles {
     pub directory: String,
     /// The path of the `muster` executable.
     pub program: String,
-    /// The program that the job runs if `program` is in a scratch directory which its host lacks.
+    /// A fallback executable, in case `program` is in a scratch directory that the job's host
+    /// lacks.
     pub installed_program: Option<String>,
     /// The path of the worker's identity file.
     pub identity: String,
-    /// The keys and the files of the pool, which the worker hides from tasks.
+    /// Paths that the worker hides from tasks: the keys and the pool's files.
     pub hidden: Vec<String>,
 }
 
-/// Returns the script that runs a worker on each node. Signals reach the worker, so that its tasks can save their work.
+/// Returns the script that runs a worker on each node. It makes sure that signals reach the worker,
+/// so that tasks can save their work.
 pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> String {
-    // Without a shared directory, the script is a copy beside the program.
+    // A relative program path means that there is no shared directory, so the script is copied to
+    // the job's host too.
     let is_copy = !files.program.starts_with('/');
     let path = if is_copy {
         "\"$PWD/${0##*/}\"".to_owned()
@@ -41,14 +44,14 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     };
     let mut script = "#!/bin/sh\n".to_owned() + &definition.system.script_start(definition, files);
     if definition.system.exported_names(definition).is_some() {
-        // An HTCondor job may run on a host that does not see the file.
+        // Check that the file is readable, because an HTCondor job may run on a host without it.
         let file = quote(&format!("{}/{ENVIRONMENT_FILE}", files.directory));
         script += &format!("if [ \"${{1-}}\" != --login ] && [ -r {file} ]; then . {file}; fi\n");
     }
     if definition.prolog.is_some() {
         script += &login_lines(&path);
     }
-    // The worker must use only its own identity file.
+    // Unset these so that the worker uses only its own identity file.
     script += "unset MUSTER_KEYS MUSTER_CATALOG\n";
     if matches!(
         definition.system,
@@ -84,15 +87,15 @@ fn quote_with_variables(path: &str) -> String {
     let mut parts = path.split('$');
     let mut quoted = quote(parts.next().unwrap_or_default());
     for part in parts {
-        let is_letter = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+        let is_name_char = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
         let braced = part
             .strip_prefix('{')
             .and_then(|inner| inner.split_once('}'));
         let (name, rest) = braced.unwrap_or_else(|| {
-            part.split_at(part.find(|letter| !is_letter(letter)).unwrap_or(part.len()))
+            part.split_at(part.find(|letter| !is_name_char(letter)).unwrap_or(part.len()))
         });
         let is_name =
-            name.chars().all(is_letter) && name.starts_with(|first: char| !first.is_ascii_digit());
+            name.chars().all(is_name_char) && name.starts_with(|first: char| !first.is_ascii_digit());
         quoted += &if is_name {
             format!("\"${{{name}:?}}\"{}", quote(rest))
         } else {
@@ -104,12 +107,12 @@ fn quote_with_variables(path: &str) -> String {
 
 /// Returns the command line of the worker, quoted for the shell.
 fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> String {
-    let node = definition
+    let node_suffix = definition
         .nodes
         .and(definition.system.node_variable())
         .map(|variable| format!(".\"${variable}\""))
         .unwrap_or_default();
-    let mut words = vec![
+    let mut args = vec![
         if files.installed_program.is_some() {
             "\"$muster\"".to_owned()
         } else {
@@ -118,8 +121,8 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
         "worker".to_owned(),
         quote(&files.parent),
         quote(&format!("--site={}", files.site)),
-        quote(&format!("--name={}", files.name)) + &node,
-        quote(&format!("--identity={}", files.identity)) + &node,
+        quote(&format!("--name={}", files.name)) + &node_suffix,
+        quote(&format!("--identity={}", files.identity)) + &node_suffix,
     ];
     let mut options = life_options(definition, job);
     options.extend(
@@ -144,18 +147,18 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
             .iter()
             .map(|(name, amount)| format!("--resource={name}={amount}")),
     );
-    words.extend(options.iter().map(|option| quote(option)));
-    words.extend(size_options(definition, job));
+    args.extend(options.iter().map(|option| quote(option)));
+    args.extend(size_options(definition, job));
     definition
         .wrap
         .iter()
         .cloned()
-        .chain(words)
+        .chain(args)
         .collect::<Vec<_>>()
         .join(" ")
 }
 
-/// Returns the options that say when the worker leaves.
+/// Returns the options that control when the worker exits.
 fn life_options(definition: &Definition, job: &Job) -> Vec<String> {
     let mut options = Vec::new();
     if !job.stays_when_idle {
@@ -164,10 +167,12 @@ fn life_options(definition: &Definition, job: &Job) -> Vec<String> {
             definition.idle_ms.div_ceil(1_000)
         ));
         if !definition.has_own_idle_timeout() {
-            // Finished results should survive a restart or maintenance of the login node.
+            // Stay longer with undelivered results, so that they survive a restart or maintenance
+            // of the login node.
             options.push("--result-timeout=1h".to_owned());
         }
-        // The pool ends the job when all its workers are idle.
+        // The workers of a multi-node job do not exit when idle. The pool cancels the job once all
+        // of them are.
         options.extend(
             definition
                 .nodes
@@ -184,10 +189,10 @@ fn life_options(definition: &Definition, job: &Job) -> Vec<String> {
     options
 }
 
-/// Returns the options for the size of the worker. If the batch system reports the job's grant, the
-/// worker offers that grant, except for the sizes that the user has set.
+/// Returns the options that set the worker's resources. If the batch system reports what it
+/// granted, the worker offers that, except where the user has set a size.
 fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
-    let (shape, given) = (&job.shape, definition.job_shape());
+    let (shape, user_shape) = (&job.shape, definition.job_shape());
     let (cores, memory_mib) = (
         shape.cores_milli / 1_000,
         shape.memory_bytes.div_ceil(1 << 20),
@@ -198,12 +203,12 @@ fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
         let stated_cores = if definition.has_whole_nodes() {
             0
         } else {
-            given.cores.unwrap_or(cores)
+            user_shape.cores.unwrap_or(cores)
         };
         options.push(format!(
             "--requested={},{memory_mib},{}",
             cores.max(stated_cores),
-            given.gpus.unwrap_or(shape.gpus)
+            user_shape.gpus.unwrap_or(shape.gpus)
         ));
     }
     if cores > 0 && (definition.cores_milli.is_some() || !has_grant) {
@@ -218,7 +223,7 @@ fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
     if let Some(limit_ms @ 1..) = job.time_limit_ms.or(definition.time_limit_ms) {
         options.push(format!("--time-limit={}s", limit_ms.div_ceil(1_000)));
     }
-    if definition.gpus.is_some() || !has_grant && !given.fixes_gpus {
+    if definition.gpus.is_some() || !has_grant && !user_shape.fixes_gpus {
         options.push(format!("--gpus={}", shape.gpus));
     }
     options
@@ -240,7 +245,7 @@ fn worker_lines(definition: &Definition, files: &JobFiles, worker: &str) -> Stri
             "trap 'kill -{signal} \"$worker\" 2>/dev/null' {signal}"
         );
     }
-    // A signal interrupts `wait`.
+    // Call `wait` in a loop, because a signal interrupts it.
     script += "while :; do\n  wait \"$worker\"\n  code=$?\n  kill -0 \"$worker\" 2>/dev/null || break\ndone\n";
     for command in definition.epilog.iter().chain(&end) {
         script += command;

@@ -1,36 +1,36 @@
-//! Builds the arguments of `ssh`, for pools, sites and tunnels.
+//! Builds `ssh` command lines for pools, sites and tunnels.
 
-/// The options of an `ssh` command. The first value of an option counts, and the user's ssh
-/// configuration supplies the options that are not set here.
+/// The options of an `ssh` command. If an option is repeated, `ssh` uses the first value. The
+/// user's SSH configuration supplies any options that are not set here.
 #[derive(Clone, Debug, Default)]
 pub struct SshLine(Vec<String>);
 
 impl SshLine {
-    /// Adds arguments.
     #[must_use]
     pub fn args<'a>(mut self, arguments: impl IntoIterator<Item = &'a str>) -> SshLine {
         self.0.extend(arguments.into_iter().map(str::to_owned));
         self
     }
 
-    /// Adds settings such as `ControlMaster=no`.
+    /// Adds `-o` settings such as `ControlMaster=no`.
     #[must_use]
     pub fn options(self, options: &[&str]) -> SshLine {
         self.args(options.iter().flat_map(|option| ["-o", option]))
     }
 
-    /// Makes `ssh` fail instead of asking a question or waiting for long.
+    /// Makes `ssh` fail instead of prompting or waiting long for a connection.
     #[must_use]
     pub fn unattended(self) -> SshLine {
         self.options(&["BatchMode=yes", "ConnectTimeout=10"])
     }
 
-    /// Returns all arguments up to the host. The remote command follows them.
+    /// Returns the arguments up to and including `host`. The caller appends the remote command.
     pub fn to(self, host: &str) -> Vec<String> {
-        // Forwards on the command line are wanted, and `ClearAllForwardings` would clear them too.
-        let has_forward = self.0.iter().any(|word| {
-            ["-L", "-R", "-D"].iter().any(|flag| word.starts_with(flag))
-                || word.to_ascii_lowercase().contains("remoteforward")
+        // Disable port forwarding from the user's configuration, unless the command line has a
+        // forward, which `ClearAllForwardings` would clear too.
+        let has_forward = self.0.iter().any(|arg| {
+            ["-L", "-R", "-D"].iter().any(|flag| arg.starts_with(flag))
+                || arg.to_ascii_lowercase().contains("remoteforward")
         });
         self.options(if has_forward {
             &[]
@@ -43,8 +43,8 @@ impl SshLine {
     }
 }
 
-/// Switches off the settings for interactive sessions, as `scp` does. Agent forwarding stays, because
-/// a site may need it to reach another login node.
+/// Turns off settings meant for interactive sessions, as `scp` does. Agent forwarding is left
+/// alone, because a site may need it to reach another login node.
 const NOT_INTERACTIVE: [&str; 4] = [
     "RemoteCommand=none",
     "RequestTTY=no",

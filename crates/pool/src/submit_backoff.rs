@@ -7,7 +7,7 @@ use crate::WallMs;
 /// The back-off state of a pool whose job submissions were rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubmitBackoff {
-    /// Refusals since a worker last connected.
+    /// Number of refusals since a worker last connected.
     refusals: u32,
     /// The time at which the next job may be submitted.
     pub until_ms: WallMs,
@@ -15,12 +15,12 @@ pub struct SubmitBackoff {
     pub is_final: bool,
     /// The batch system's error message.
     pub reason: String,
-    /// The number of times that the user had resumed the pool.
+    /// The last seen value of `Definition::resumed`.
     resumed: u32,
 }
 
 impl SubmitBackoff {
-    /// Notes a refusal.
+    /// Records a refusal, and lengthens the back-off or pauses the pool.
     pub fn refuse(&mut self, now: WallMs, reason: &str) {
         reason.clone_into(&mut self.reason);
         match WAITS_MINUTES.get(self.refusals as usize) {
@@ -36,7 +36,7 @@ impl SubmitBackoff {
         self.refuse(now, reason);
     }
 
-    /// Notes that a worker has connected.
+    /// Resets the back-off, for example because a worker has connected.
     pub fn succeed(&mut self) {
         let resumed = self.resumed;
         *self = SubmitBackoff {
@@ -54,16 +54,17 @@ impl SubmitBackoff {
         is_resumed
     }
 
-    /// Whether no worker has connected since the last refusal. One job at a time is tried then.
+    /// Returns whether no worker has connected since the last refusal. In that state the pool
+    /// submits one job at a time.
     pub(crate) fn is_probing(&self) -> bool {
         self.refusals > 0
     }
 
-    /// Whether no job may be submitted now.
+    /// Returns whether submissions are currently blocked.
     pub fn is_on(&self, now: WallMs) -> bool {
         self.is_final || now < self.until_ms
     }
 }
 
-/// Minutes to wait after each refusal. One more refusal pauses the pool.
+/// Back-off after each consecutive refusal. A refusal beyond the end of this list pauses the pool.
 const WAITS_MINUTES: [u64; 4] = [1, 15, 30, 60];

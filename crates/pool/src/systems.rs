@@ -1,4 +1,4 @@
-//! How to talk to batch systems: the commands to run, and what their answers mean.
+//! Batch system support: builds each system's commands and parses their output.
 //!
 //! A new system needs a module that implements [`Handler`], a variant of [`BatchSystem`], and its
 //! entries at the end of this file.
@@ -46,9 +46,9 @@ pub enum CommandInput {
 }
 
 impl CommandLine {
-    fn new<T: Into<String>>(words: impl IntoIterator<Item = T>) -> CommandLine {
+    fn new<T: Into<String>>(args: impl IntoIterator<Item = T>) -> CommandLine {
         CommandLine {
-            words: words.into_iter().map(Into::into).collect(),
+            words: args.into_iter().map(Into::into).collect(),
             input: CommandInput::Nothing,
         }
     }
@@ -62,9 +62,9 @@ impl CommandLine {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListCommand {
     pub line: CommandLine,
-    /// The host whose processes it lists, if the pool starts workers itself.
+    /// The host whose processes are listed, for SSH and local pools.
     pub host: Option<String>,
-    /// The cluster that it asks, if that is not the local one.
+    /// The cluster to query, unless it is the local cluster.
     pub cluster: Option<String>,
 }
 
@@ -78,7 +78,7 @@ impl From<CommandLine> for ListCommand {
     }
 }
 
-/// A job that is to be submitted.
+/// Everything needed to submit a job.
 #[derive(Clone, Copy, Debug)]
 pub struct JobSubmission<'a> {
     pub definition: &'a Definition,
@@ -86,11 +86,11 @@ pub struct JobSubmission<'a> {
     pub files: &'a JobFiles,
     /// The text of the job script.
     pub script: &'a str,
-    /// The identity of its worker, or the token for it, for systems that have no shared directory.
+    /// The worker's credentials, or a token to fetch them, for systems without a shared directory.
     pub identity: &'a str,
     /// Hosts on which the job must not start.
     pub excluded: &'a [String],
-    /// The architecture of the program, as `uname -m` prints it.
+    /// The architecture of the `muster` executable, as `uname -m` prints it.
     pub machine: &'a str,
 }
 
@@ -119,8 +119,9 @@ impl JobSubmission<'_> {
 }
 
 impl BatchSystem {
-    /// The systems that need no settings, in the order in which `muster up` tries them. Grid Engine
-    /// precedes PBS, because it also has the list commands of PBS.
+    /// The systems that need no settings, in the order in which `muster up` tries to detect them.
+    /// Grid Engine comes before PBS because its commands have the same names, and it would be
+    /// mistaken for PBS.
     pub const PLAIN: [BatchSystem; 5] = [
         BatchSystem::Slurm,
         BatchSystem::GridEngine,

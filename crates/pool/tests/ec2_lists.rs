@@ -1,4 +1,5 @@
-//! The lists of EC2 are eventually consistent: they may lack a new instance for minutes.
+//! Tests that a pool tolerates EC2's eventually consistent listings, which may omit a new instance
+//! for minutes.
 
 use muster_pool::{BatchSystem, Definition, Ec2Settings, JobListing, Pool};
 

@@ -1,5 +1,5 @@
-//! Checks that a job's worker can run the task for which the job was submitted. The tests derive a
-//! worker from the job's script and offer it to a real scheduler.
+//! Tests that a pool submits only jobs whose workers can run the waiting task (guarantee B1). The
+//! tests derive a worker from the job's script, and offer it to a real scheduler.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,7 +107,7 @@ fn draw_class(rng: &mut Rng) -> ClassSpec {
     }
 }
 
-/// Returns what the worker of a script offers on a node, two seconds after its start.
+/// Returns what the worker started by `script` would offer on `node`, two seconds after it starts.
 fn worker_of(script: &str, node: &Node) -> WorkerLimits {
     let line = script.lines().last().expect("the worker's command");
     let option = |name: &str| {
@@ -116,7 +116,8 @@ fn worker_of(script: &str, node: &Node) -> WorkerLimits {
             .find_map(|word| word.strip_prefix(name))?;
         value.trim_end_matches(['M', 's']).parse::<u32>().ok()
     };
-    // The job is granted what it has requested, and otherwise the node's default.
+    // Model a batch system that grants what was requested, and the node's default for everything
+    // else.
     let requested = |position: usize| {
         let (_, amounts) = line.split_once("--requested=")?;
         amounts
@@ -162,8 +163,8 @@ fn takes_task(sched: &mut Scheduler, worker: &WorkerLimits) -> bool {
     };
     sched.set_counted_workers(child, &[(counted, 1)]);
     sched.set_offer(child, &[(worker.shape, 1)]);
-    if let Some(left) = worker.time {
-        sched.set_end(child, Time(0), left);
+    if let Some(time_left) = worker.time {
+        sched.set_end(child, Time(0), time_left);
     }
     let mut placed = Vec::new();
     sched.place(100, &NoInputs, &mut placed);
@@ -259,13 +260,14 @@ fn b1_the_worker_of_a_job_takes_the_task_that_the_job_was_submitted_for() {
                 .filter(|_| has_queue),
         };
         let (is_served, idle_jobs) = serve(&definition, &class, &node);
-        let is_stated = definition.cores_milli.is_some()
+        let is_fully_configured = definition.cores_milli.is_some()
             && definition.memory_bytes.is_some()
             && definition.gpus.is_some()
             && definition.time_limit_ms.is_some();
-        // A limit that was not configured is learned from the first worker.
+        // Allow one idle job unless all limits are configured, because the pool learns the rest
+        // from its first worker.
         assert!(
-            idle_jobs <= u32::from(!is_stated),
+            idle_jobs <= u32::from(!is_fully_configured),
             "seed {seed}: {idle_jobs} idle jobs\n{definition:?}\n{class:?}\n{node:?}"
         );
         *outcomes.entry((is_served, idle_jobs)).or_insert(0) += 1;

@@ -1,4 +1,5 @@
-//! Tests the size that a pool requests beside the user's options, and the size that PBS reports.
+//! Tests which resources a pool requests in addition to the user's submit options, and how it
+//! parses the allocations that PBS reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use muster_proto::{Resources, Span};
 
 #[test]
 fn slurm_jobs_add_only_what_the_options_leave_open() {
-    for (options, task_cores, added) in [
+    for (options, task_cores, expected_options) in [
         ("-p long", 2, "--ntasks=1 --cpus-per-task=2 --mem=100M"),
         ("--ntasks-per-node=4", 2, "--cpus-per-task=1 --mem=200M"),
         ("--tasks-per-node 4", 1, "--cpus-per-task=1 --mem=400M"),
@@ -26,7 +27,7 @@ fn slurm_jobs_add_only_what_the_options_leave_open() {
     ] {
         let line = submit_line(BatchSystem::Slurm, options, task_cores);
         assert!(
-            line.contains(&format!("--nodes=1 {added} {options} ")),
+            line.contains(&format!("--nodes=1 {expected_options} {options} ")),
             "{line}"
         );
     }
@@ -34,7 +35,7 @@ fn slurm_jobs_add_only_what_the_options_leave_open() {
 
 #[test]
 fn qsub_jobs_add_only_what_the_options_leave_open() {
-    for (system, options, added) in [
+    for (system, options, expected_options) in [
         (
             BatchSystem::Pbs,
             "-q long",
@@ -47,7 +48,7 @@ fn qsub_jobs_add_only_what_the_options_leave_open() {
     ] {
         let line = submit_line(system, options, 1);
         assert!(
-            line.contains(&format!("output{added} {options} ")),
+            line.contains(&format!("output{expected_options} {options} ")),
             "{line}"
         );
     }
@@ -79,7 +80,8 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
         );
         pool.learn(NOW, &definition, &[(definition.job_name(1), limits)]);
 
-        // A task that waits at the foreman is listed separately.
+        // Use two groups, because tasks that wait at the foreman are reported separately from the
+        // master's.
         pool.plan(
             NOW + 10_000,
             &definition,
@@ -104,9 +106,9 @@ fn a_job_has_memory_for_the_larger_tasks_that_will_run_in_it() {
         ([100, 900, 250], 3_600),
     ] {
         let waiting = task_mib.map(|mib| {
-            let mut kind = tasks(1);
-            kind.resources.memory_bytes = mib << 20;
-            kind
+            let mut group = tasks(1);
+            group.resources.memory_bytes = mib << 20;
+            group
         });
         let mut pool = Pool::default();
         pool.plan(NOW, &definition(BatchSystem::Slurm, "-c4"), &waiting);
@@ -117,9 +119,9 @@ fn a_job_has_memory_for_the_larger_tasks_that_will_run_in_it() {
 #[test]
 fn real_pbs_records_give_the_chunk_or_the_exclusive_node() {
     let record = include_str!("../../../tests/batch/pbs-samples/qstat-f.txt");
-    for (place, cores, gpus) in [("scatter", 2, 0), ("scatter:excl", 4, 2)] {
+    for (placement, cores, gpus) in [("scatter", 2, 0), ("scatter:excl", 4, 2)] {
         let mut allocation =
-            HostAllocation::parse(&record.replace("scatter", place), "12.head", 1).unwrap();
+            HostAllocation::parse(&record.replace("scatter", placement), "12.head", 1).unwrap();
         assert!((Span::secs(500)..=Span::secs(600)).contains(&allocation.time_left.unwrap()));
         allocation.add_exclusive_nodes(include_str!(
             "../../../tests/batch/pbs-samples/pbsnodes-a.txt"
@@ -161,7 +163,7 @@ fn tasks(cores: u32) -> WaitingTasks {
     }
 }
 
-/// Returns the command that submits the first job for tasks of 100 MiB.
+/// Returns the submit command for a pool's first job, given tasks that need 100 MiB each.
 fn submit_line(system: BatchSystem, options: &str, task_cores: u32) -> String {
     let (definition, mut pool) = (definition(system, options), Pool::default());
     pool.plan(NOW, &definition, &[tasks(task_cores)]);

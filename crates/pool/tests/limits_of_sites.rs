@@ -1,5 +1,7 @@
-//! A pool wastes no allocation: it learns why jobs end, asks for longer ones, works below a site's
-//! limit of jobs, and starts no workers that their tasks exclude (S2).
+//! Tests that a pool does not waste a site's allocation (guarantee S2). It learns why jobs end,
+//! requests longer jobs when needed, copes with job limits, and avoids hosts that tasks exclude.
+//! The `s3_` and `s4_` tests cover the guarantees that tasks are served in order regardless of
+//! size, and that a slow site does not hold up work.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +43,7 @@ fn s3_a_full_pool_drains_one_worker_for_a_wider_task_and_kills_no_task() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.pass(60);
     assert_eq!(site.pool.retired_jobs().count(), 0);
-    // If the pool reported no capacity, masters would not tell it about the task.
+    // A full pool must still report capacity, or masters would not tell it about the wider task.
     assert_eq!(site.pool.room(site.now, &site.definition), 1);
 
     (site.tasks.resources, site.tasks.count) = (Resources::cores(2), 1);
@@ -121,16 +123,16 @@ fn a_pool_waits_for_the_other_jobs_of_its_user_without_stopping() {
 
 #[test]
 fn a_task_that_has_used_up_a_job_gets_the_longest_that_is_allowed() {
-    for (allowed, wanted) in [(999, Some(41)), (30, Some(21)), (15, Some(11)), (10, None)] {
+    for (minutes_max, expected_minutes) in [(999, Some(41)), (30, Some(21)), (15, Some(11)), (10, None)] {
         let mut site = Site::new(BatchSystem::Pbs);
-        site.minutes_max = allowed;
+        site.minutes_max = minutes_max;
         site.tasks.count = 1;
         site.tasks.time_need = Some(TimeNeed::Required(Span::secs(600)));
         site.is_busy = false;
         site.pass(300);
         let limits = site.pool.jobs.values().filter_map(|job| job.time_limit_ms);
-        assert_eq!(limits.map(|ms| ms / 60_000).next(), wanted);
-        assert_eq!(site.why_not().is_some(), wanted.is_none());
+        assert_eq!(limits.map(|ms| ms / 60_000).next(), expected_minutes);
+        assert_eq!(site.why_not().is_some(), expected_minutes.is_none());
         assert!(site.refused <= 3);
     }
 }
@@ -160,7 +162,7 @@ fn the_listed_reason_of_an_end_is_repeated_for_some_minutes() {
 
 #[test]
 fn time_limit_is_inferred_only_from_equal_job_lifetimes() {
-    for (lives, is_busy, causes) in [
+    for (lifetimes, is_busy, causes) in [
         ([100, 101], true, 2),
         ([100, 130], true, 0),
         ([10, 10], false, 0),
@@ -168,11 +170,11 @@ fn time_limit_is_inferred_only_from_equal_job_lifetimes() {
         let mut site = Site::new(BatchSystem::HtCondor);
         site.is_busy = is_busy;
         site.definition.max_workers = 1;
-        for life in lives {
+        for lifetime in lifetimes {
             while site.jobs.is_empty() {
                 site.pass(1);
             }
-            site.pass(life);
+            site.pass(lifetime);
             site.jobs.clear();
         }
         site.pass(60);
@@ -305,12 +307,12 @@ fn the_statements_of_pbs_give_the_number_of_nodes() {
 
 #[test]
 fn a_job_of_whole_nodes_states_their_size_to_pbs() {
-    let printed = "a\n  resources_available.mem = 64gb\n  resources_available.ncpus = 32\n\n\
+    let stdout = "a\n  resources_available.mem = 64gb\n  resources_available.ncpus = 32\n\n\
                    b\n  resources_available.mem = 0kb\n  resources_available.ncpus = 0\n\n\
                    c\n  resources_available.mem = 33554432kb\n  resources_available.ncpus = 48\n";
     let definition = Definition {
         nodes: Some(2),
-        node_size: Definition::smallest_node(printed),
+        node_size: Definition::smallest_node(stdout),
         ..pbs("-q long")
     };
     let submission = JobSubmission {
@@ -322,10 +324,10 @@ fn a_job_of_whole_nodes_states_their_size_to_pbs() {
         excluded: &[],
         machine: "",
     };
-    let words = definition.system.submit(&submission, "")[0].words.join(" ");
+    let command = definition.system.submit(&submission, "")[0].words.join(" ");
     assert!(
-        words.contains("select=2:ncpus=32:mem=32768mb -l place=scatter:excl"),
-        "{words}"
+        command.contains("select=2:ncpus=32:mem=32768mb -l place=scatter:excl"),
+        "{command}"
     );
 }
 
@@ -361,14 +363,15 @@ fn files(directory: &str) -> JobFiles {
     }
 }
 
-/// A pool of four workers, and a batch system that starts each job at once.
+/// A pool of up to four workers, with a fake batch system that starts each job at once.
 struct Site {
     definition: Definition,
     pool: Pool,
     now: u64,
     tasks: WaitingTasks,
     is_busy: bool,
-    /// The running jobs, and the jobs that are listed as ended, each with its state.
+    /// The running jobs and, in `ended`, the jobs listed as ended. Each maps a job number to its
+    /// listed reason.
     jobs: BTreeMap<u64, &'static str>,
     ended: BTreeMap<u64, &'static str>,
     jobs_max: usize,
@@ -403,7 +406,7 @@ impl Site {
         }
     }
 
-    /// Does what a keeper does, once a second.
+    /// Advances time, running one round of the pool's control loop per second.
     fn pass(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.now += 1_000;

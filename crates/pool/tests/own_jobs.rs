@@ -1,5 +1,5 @@
-//! A pool cancels only its own jobs, and counts each job until it disappears from the job list
-//! (B1).
+//! Tests that a pool cancels only its own jobs, and counts each job towards its limit until the job
+//! disappears from the listing (guarantee B1).
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ struct Kept {
 impl Kept {
     fn new(options: &[&str]) -> Kept {
         let definition = Definition {
-            options: options.iter().map(|word| (*word).to_owned()).collect(),
+            options: options.iter().map(|option| (*option).to_owned()).collect(),
             max_workers: 1,
             ..Definition::new("p", "0a", BatchSystem::Slurm)
         };
@@ -30,7 +30,7 @@ impl Kept {
         }
     }
 
-    /// Lets five seconds pass. Returns the jobs to submit, and the commands that cancel jobs.
+    /// Advances time by five seconds and plans. Returns the jobs to submit and the cancel commands.
     fn step(&mut self) -> (Vec<u64>, Vec<String>) {
         self.now += 5_000;
         let tasks = WaitingTasks {
@@ -53,14 +53,14 @@ impl Kept {
         )
     }
 
-    fn submit(&mut self, printed: &str) -> u64 {
+    fn submit(&mut self, stdout: &str) -> u64 {
         let number = self.step().0[0];
-        let id = self.definition.system.job_id(printed);
+        let id = self.definition.system.job_id(stdout);
         self.pool.submitted(number, id.ok_or_else(String::new));
         number
     }
 
-    /// Answers with waiting jobs, each with its cluster, number and name.
+    /// Feeds the pool a listing of queued jobs, each given as `(cluster, id, name)`.
     fn list(&mut self, jobs: &[(Option<&str>, &str, &str)]) {
         let jobs = jobs.iter().map(|(cluster, id, name)| ListedJob {
             granted: None,
@@ -85,86 +85,86 @@ impl Kept {
 
 #[test]
 fn b1_a_job_is_cancelled_at_its_own_cluster_and_under_its_name() {
-    let mut kept = Kept::new(&["-M", "other"]);
-    kept.submit("7;other\n");
-    let asked = kept
+    let mut fixture = Kept::new(&["-M", "other"]);
+    fixture.submit("7;other\n");
+    let list_commands = fixture
         .definition
         .system
-        .list(&kept.definition, &kept.pool.jobs, 1_000);
+        .list(&fixture.definition, &fixture.pool.jobs, 1_000);
     assert_eq!(
-        Vec::from_iter(asked.iter().map(|command| command.cluster.as_deref())),
+        Vec::from_iter(list_commands.iter().map(|command| command.cluster.as_deref())),
         [Some("other")]
     );
-    kept.list(&[(None, "7", "thesis")]);
-    assert!(kept.remove().is_empty(), "the local job 7 is another's");
-    kept.list(&[(Some("other"), "7", "muster-p-0a-1")]);
+    fixture.list(&[(None, "7", "thesis")]);
+    assert!(fixture.remove().is_empty(), "the local job 7 is another's");
+    fixture.list(&[(Some("other"), "7", "muster-p-0a-1")]);
     assert_eq!(
-        kept.remove(),
+        fixture.remove(),
         ["scancel --clusters=other --name=muster-p-0a-1 7"]
     );
 }
 
 #[test]
 fn b1_a_stored_number_that_has_gone_to_another_job_is_not_cancelled() {
-    let mut kept = Kept::new(&[]);
-    kept.submit("7\n");
-    kept.list(&[(None, "7", "muster-p-0a-1")]);
-    kept.pool.restart();
+    let mut fixture = Kept::new(&[]);
+    fixture.submit("7\n");
+    fixture.list(&[(None, "7", "muster-p-0a-1")]);
+    fixture.pool.restart();
     for _ in 0..10 {
-        assert!(kept.remove().is_empty());
-        kept.list(&[(None, "7", "thesis")]);
+        assert!(fixture.remove().is_empty());
+        fixture.list(&[(None, "7", "thesis")]);
     }
-    assert!(kept.pool.is_gone());
+    assert!(fixture.pool.is_gone());
 }
 
 #[test]
 fn b1_a_job_counts_under_another_name_and_while_lists_fail() {
-    let mut kept = Kept::new(&[]);
-    kept.submit("7\n");
-    for turn in 0..200 {
-        if turn < 100 {
-            kept.list(&[(None, "7", "renamed-by-the-site")]);
+    let mut fixture = Kept::new(&[]);
+    fixture.submit("7\n");
+    for round in 0..200 {
+        if round < 100 {
+            fixture.list(&[(None, "7", "renamed-by-the-site")]);
         } else {
-            kept.pool
-                .listed(kept.now, &kept.definition, Err("no answer".to_owned()));
+            fixture.pool
+                .listed(fixture.now, &fixture.definition, Err("no answer".to_owned()));
         }
-        assert_eq!(kept.step(), (Vec::new(), Vec::new()));
+        assert_eq!(fixture.step(), (Vec::new(), Vec::new()));
     }
-    assert_eq!(kept.remove(), ["scancel --name=renamed-by-the-site 7"]);
+    assert_eq!(fixture.remove(), ["scancel --name=renamed-by-the-site 7"]);
 }
 
 #[test]
 fn b1_the_back_off_grows_while_accepted_jobs_fail_and_ends_when_a_worker_connects() {
-    let mut kept = Kept::new(&[]);
+    let mut fixture = Kept::new(&[]);
     let mut submitted = 0;
     for _ in 0..720 {
-        for number in kept.step().0 {
-            kept.pool.submitted(number, Ok(number.to_string().into()));
+        for number in fixture.step().0 {
+            fixture.pool.submitted(number, Ok(number.to_string().into()));
             submitted += 1;
         }
-        kept.list(&[]);
+        fixture.list(&[]);
     }
     assert_eq!(
         submitted, 6,
         "three, and one each after 1, 15 and 30 minutes"
     );
-    kept.now = kept.pool.hold.until_ms;
-    let number = kept.submit("7\n");
+    fixture.now = fixture.pool.hold.until_ms;
+    let number = fixture.submit("7\n");
     let worker = (
-        kept.definition.job_name(number),
+        fixture.definition.job_name(number),
         WorkerUse { slots: 1, tasks: 1 },
     );
-    kept.pool
-        .observe(kept.now, &kept.definition, &BTreeMap::from([worker]));
-    assert_eq!(kept.pool.hold, muster_pool::SubmitBackoff::default());
+    fixture.pool
+        .observe(fixture.now, &fixture.definition, &BTreeMap::from([worker]));
+    assert_eq!(fixture.pool.hold, muster_pool::SubmitBackoff::default());
 }
 
 #[test]
 fn a_job_of_several_nodes_ends_when_all_its_workers_are_idle() {
-    let mut kept = Kept::new(&[]);
-    (kept.definition.nodes, kept.definition.max_workers) = (Some(2), 2);
-    kept.submit("7\n");
-    kept.list(&[(None, "7", "muster-p-0a-1")]);
+    let mut fixture = Kept::new(&[]);
+    (fixture.definition.nodes, fixture.definition.max_workers) = (Some(2), 2);
+    fixture.submit("7\n");
+    fixture.list(&[(None, "7", "muster-p-0a-1")]);
     let mut cancelled_while = |tasks: [u32; 2]| {
         let worker = |node: usize| {
             (
@@ -176,9 +176,9 @@ fn a_job_of_several_nodes_ends_when_all_its_workers_are_idle() {
             )
         };
         Vec::from_iter((0..65).flat_map(|_| {
-            kept.pool
-                .observe(kept.now, &kept.definition, &[0, 1].map(worker).into());
-            kept.step().1
+            fixture.pool
+                .observe(fixture.now, &fixture.definition, &[0, 1].map(worker).into());
+            fixture.step().1
         }))
     };
     assert!(cancelled_while([0, 1]).is_empty());
@@ -208,9 +208,9 @@ fn options_by_which_jobs_would_escape_the_pool_are_refused() {
 #[test]
 fn an_idle_worker_that_is_too_small_makes_way_in_a_full_pool() {
     for (cores, cancelled) in [(1, 0), (2, 1)] {
-        let mut kept = Kept::new(&[]);
-        kept.submit("7\n");
-        kept.list(&[(None, "7", "muster-p-0a-1")]);
+        let mut fixture = Kept::new(&[]);
+        fixture.submit("7\n");
+        fixture.list(&[(None, "7", "muster-p-0a-1")]);
         let idle = BTreeMap::from([("muster-p-0a-1".to_owned(), WorkerUse { slots: 1, tasks: 0 })]);
         let tasks = [WaitingTasks {
             resources: Resources::cores(cores),
@@ -219,11 +219,11 @@ fn an_idle_worker_that_is_too_small_makes_way_in_a_full_pool() {
         }];
         let mut count = 0;
         for _ in 0..8 {
-            kept.now += 2_000;
-            kept.pool.observe(kept.now, &kept.definition, &idle);
-            count += kept
+            fixture.now += 2_000;
+            fixture.pool.observe(fixture.now, &fixture.definition, &idle);
+            count += fixture
                 .pool
-                .plan(kept.now, &kept.definition, &tasks)
+                .plan(fixture.now, &fixture.definition, &tasks)
                 .cancel
                 .len();
         }
@@ -233,26 +233,26 @@ fn an_idle_worker_that_is_too_small_makes_way_in_a_full_pool() {
 
 #[test]
 fn a_spent_budget_cancels_pending_jobs_at_once() {
-    let mut kept = Kept::new(&[]);
-    kept.submit("7\n");
-    kept.list(&[(None, "7", "muster-p-0a-1")]);
-    kept.definition.max_workers = 5;
-    kept.pool.is_spent = true;
+    let mut fixture = Kept::new(&[]);
+    fixture.submit("7\n");
+    fixture.list(&[(None, "7", "muster-p-0a-1")]);
+    fixture.definition.max_workers = 5;
+    fixture.pool.is_spent = true;
     assert_eq!(
-        kept.step(),
+        fixture.step(),
         (vec![], vec!["scancel --name=muster-p-0a-1 7".to_owned()])
     );
 }
 
 #[test]
 fn paid_time_has_the_cores_and_the_run_time_that_slurm_lists() {
-    let mut kept = Kept::new(&["--exclusive"]);
-    kept.submit("7\n");
+    let mut fixture = Kept::new(&["--exclusive"]);
+    fixture.submit("7\n");
     let Kept {
         definition,
         mut pool,
         now,
-    } = kept;
+    } = fixture;
     for (state, run_time, seconds) in [
         ("RUNNING", "0:15", 15),
         ("RUNNING", "0:15", 15),

@@ -1,4 +1,5 @@
-//! Scripts with prologs, run by real shells.
+//! Runs job scripts in real shells to test prologs: the user's setup commands that run before the
+//! worker starts.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -6,10 +7,11 @@ use std::process::Command;
 
 use muster_pool::{BatchSystem, Definition, Job, JobFiles, JobRequest, job_script, prolog_failure};
 
-/// What a job with a prolog has done.
+/// The result of running a job script.
 #[derive(Debug, PartialEq)]
 struct Ran {
-    /// The values of `LOADED` and of the first directory of `PATH` that its worker has seen.
+    /// What the fake worker printed: `$LOADED` and the name of the first directory in `PATH`.
+    /// `None` if it did not start.
     worker: Option<String>,
     failure: Option<String>,
 }
@@ -65,9 +67,9 @@ fn run(prolog: &str, checks_prolog: bool, has_bash: bool) -> Ran {
         .env("PATH", path("inherited"))
         .output()
         .expect("a temporary directory works");
-    let printed = String::from_utf8(output.stdout).expect("a temporary directory works");
+    let stdout = String::from_utf8(output.stdout).expect("a temporary directory works");
     Ran {
-        worker: printed.lines().last().map(str::to_owned),
+        worker: stdout.lines().last().map(str::to_owned),
         failure: prolog_failure(
             &String::from_utf8(output.stderr).expect("a temporary directory works"),
         )
@@ -77,9 +79,9 @@ fn run(prolog: &str, checks_prolog: bool, has_bash: bool) -> Ran {
 
 #[test]
 fn a_prolog_has_the_functions_of_a_login_shell_and_the_inherited_path() {
-    let ran = run("module load gromacs", true, true);
+    let outcome = run("module load gromacs", true, true);
     assert_eq!(
-        ran,
+        outcome,
         Ran {
             worker: Some("gromacs inherited".to_owned()),
             failure: None
@@ -98,10 +100,10 @@ fn false_tests_and_handled_failures_do_not_fail_a_job() {
         "true # a comment",
     ] {
         for has_bash in [true, false] {
-            let ran = run(prolog, true, has_bash);
+            let outcome = run(prolog, true, has_bash);
             assert!(
-                ran.worker.is_some() && ran.failure.is_none(),
-                "{prolog}, {has_bash}: {ran:?}"
+                outcome.worker.is_some() && outcome.failure.is_none(),
+                "{prolog}, {has_bash}: {outcome:?}"
             );
         }
     }
@@ -114,17 +116,17 @@ fn false_tests_and_handled_failures_do_not_fail_a_job() {
         ". ./site || true",
         "f() { absent; true; }; f || true",
     ] {
-        let ran = run(prolog, true, true);
+        let outcome = run(prolog, true, true);
         assert!(
-            ran.worker.is_some() && ran.failure.is_none(),
-            "{prolog}: {ran:?}"
+            outcome.worker.is_some() && outcome.failure.is_none(),
+            "{prolog}: {outcome:?}"
         );
     }
 }
 
 #[test]
 fn a_command_that_fails_or_is_not_found_fails_the_job_and_is_named() {
-    for (prolog, named) in [
+    for (prolog, expected_message) in [
         ("absent --flag", "`absent --flag` ended with code 127"),
         ("cd /absent\ntrue", "`cd /absent` ended with code 1"),
         ("cd /absent && true; true", "`cd /absent` ended with code 1"),
@@ -145,26 +147,26 @@ fn a_command_that_fails_or_is_not_found_fails_the_job_and_is_named() {
         ),
         ("eval \"$(absent shell hook)\"", "ended with code 127"),
     ] {
-        let ran = run(prolog, true, true);
-        assert_eq!(ran.worker, None, "{prolog}");
+        let outcome = run(prolog, true, true);
+        assert_eq!(outcome.worker, None, "{prolog}");
         assert!(
-            ran.failure
+            outcome.failure
                 .as_ref()
-                .is_some_and(|failure| failure.ends_with(named)),
-            "{prolog}: {ran:?}"
+                .is_some_and(|failure| failure.ends_with(expected_message)),
+            "{prolog}: {outcome:?}"
         );
     }
-    let in_sh = run("module load gromacs; true", true, false);
+    let without_bash = run("module load gromacs; true", true, false);
     assert!(
-        in_sh.worker.is_none() && in_sh.failure.is_some(),
-        "{in_sh:?}"
+        without_bash.worker.is_none() && without_bash.failure.is_some(),
+        "{without_bash:?}"
     );
 }
 
 #[test]
 fn a_pool_of_an_earlier_release_only_warns() {
     for has_bash in [true, false] {
-        let ran = run("absent", false, has_bash);
-        assert!(ran.worker.is_some() && ran.failure.is_some(), "{ran:?}");
+        let outcome = run("absent", false, has_bash);
+        assert!(outcome.worker.is_some() && outcome.failure.is_some(), "{outcome:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! A day of a pool with a batch system that answers late, wrongly or not at all.
+//! Simulates a pool for a day against a batch system that answers late, wrongly or not at all. Also
+//! tests host selection and job sizing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +41,8 @@ impl Batch {
         self.rng.below(n) == 0
     }
 
-    /// Takes a job, refuses it, or does either without an answer.
+    /// Usually accepts the job. Occasionally returns an error, either with or without having
+    /// accepted it.
     fn submit(&mut self, now: u64, number: u64) -> Result<String, String> {
         assert!(
             self.submitted.insert(number),
@@ -73,7 +75,7 @@ impl Batch {
         if self.one_in(50) {
             return Err("no answer".to_owned());
         }
-        let wrong = self.one_in(50);
+        let omits_a_job = self.one_in(50);
         let jobs = self.jobs.iter().map(|(number, job)| ListedJob {
             granted: None,
             name: definition.job_name(*number),
@@ -87,7 +89,7 @@ impl Batch {
             reason: String::new(),
         });
         let mut jobs: Vec<ListedJob> = jobs.collect();
-        if wrong && !jobs.is_empty() {
+        if omits_a_job && !jobs.is_empty() {
             let missing = self.rng.below(jobs.len() as u64) as usize;
             jobs.remove(missing);
         }
@@ -97,7 +99,7 @@ impl Batch {
         })
     }
 
-    /// Ends jobs and tasks, and gives tasks to workers. Returns the connected ones.
+    /// Ends due jobs and tasks, and assigns waiting tasks. Returns the connected workers.
     fn advance(&mut self, now: u64, definition: &Definition) -> BTreeMap<String, WorkerUse> {
         self.jobs.retain(|_, job| now < job.ends_ms);
         let mut workers = BTreeMap::new();
@@ -126,7 +128,7 @@ impl Batch {
 
     fn cancel(&mut self, now: u64, plan: &PoolPlan) {
         for number in plan.cancel.iter().chain(&plan.kill) {
-            // Some requests are lost.
+            // Lose some cancel requests.
             if !self.one_in(50)
                 && let Some(job) = self.jobs.get_mut(number)
             {
@@ -137,9 +139,9 @@ impl Batch {
 }
 
 fn check(pool: &Pool, batch: &Batch, definition: &Definition, now: u64) {
-    let most = definition.max_workers as usize;
+    let max_jobs = definition.max_workers as usize;
     assert!(
-        batch.jobs.len() <= most,
+        batch.jobs.len() <= max_jobs,
         "{} jobs at {now}",
         batch.jobs.len()
     );
@@ -213,10 +215,10 @@ fn run(seed: u64) -> (Pool, Batch) {
 fn no_job_is_forgotten_or_doubled_in_a_day_of_wrong_answers() {
     for seed in 1..=5 {
         let (pool, batch) = run(seed);
-        let left = batch.jobs.len();
+        let remaining = batch.jobs.len();
         assert!(
-            pool.is_gone() && left == 0,
-            "seed {seed}: {left} jobs are left"
+            pool.is_gone() && remaining == 0,
+            "seed {seed}: {remaining} jobs are left"
         );
         let time = pool.time();
         println!(
@@ -248,9 +250,9 @@ fn unreachable_host_is_avoided_and_does_not_block_pool_removal() {
     };
     let mut submitted = Vec::new();
     let mut now = 1_700_000_000_000;
-    for turn in 0..200 {
+    for round in 0..200 {
         now += 1_000;
-        if turn == 100 {
+        if round == 100 {
             definition.desired = Desired::Removed;
         }
         let plan = pool.plan(now, &definition, std::slice::from_ref(&waiting));
@@ -265,7 +267,7 @@ fn unreachable_host_is_avoided_and_does_not_block_pool_removal() {
         }
         if plan.list {
             let is_up = |number: &&u64| pool.jobs[number].host.as_deref() == Some("up");
-            let up = pool.jobs.keys().find(is_up).filter(|_| turn < 100);
+            let up = pool.jobs.keys().find(is_up).filter(|_| round < 100);
             let jobs = up.map(|number| ListedJob {
                 granted: None,
                 name: definition.job_name(*number),

@@ -1,4 +1,4 @@
-//! The state of a pool that an earlier release has stored.
+//! Tests that pool state saved by an older release can still be loaded.
 
 use muster_pool::Pool;
 

@@ -1,4 +1,4 @@
-//! Tests of parsing the output of batch system commands.
+//! Tests the parsing of batch system output, and the generated job script.
 
 use std::collections::BTreeMap;
 
@@ -25,12 +25,12 @@ fn request(cores: u32) -> JobRequest {
     }
 }
 
-fn listed(system: BatchSystem, printed: &str) -> Vec<(String, ListedState, String)> {
+fn listed(system: BatchSystem, stdout: &str) -> Vec<(String, ListedState, String)> {
     let definition = definition(system);
     let mut job = Job::new(0, request(1), None);
     job.id = Some("12.head".to_owned());
     let jobs = BTreeMap::from([(4, job)]);
-    let jobs = definition.system.listed(&definition, &jobs, printed);
+    let jobs = definition.system.listed(&definition, &jobs, stdout);
     let jobs = jobs.expect("a complete list").into_iter();
     jobs.map(|job| (format!("{} {}", job.id, job.name), job.state, job.reason))
         .collect()
@@ -42,8 +42,8 @@ fn job(name: &str, state: ListedState, reason: &str) -> (String, ListedState, St
 
 #[test]
 fn slurm_says_which_jobs_wait_run_and_have_ended() {
-    let printed = "12|PENDING|muster-p-0a-1|JobHeldUser\n13|RUNNING|muster-p-0a-2|None\n14|CANCELLED by 0|muster-p-0a-3|None\n";
-    let wanted = [
+    let stdout = "12|PENDING|muster-p-0a-1|JobHeldUser\n13|RUNNING|muster-p-0a-2|None\n14|CANCELLED by 0|muster-p-0a-3|None\n";
+    let expected = [
         job(
             "12 muster-p-0a-1",
             ListedState::Waiting,
@@ -52,13 +52,13 @@ fn slurm_says_which_jobs_wait_run_and_have_ended() {
         job("13 muster-p-0a-2", ListedState::Running, "running"),
         job("14 muster-p-0a-3", ListedState::Ended, "cancelled by 0"),
     ];
-    assert_eq!(listed(BatchSystem::Slurm, printed), wanted);
-    let id = |printed| BatchSystem::Slurm.job_id(printed);
-    let elsewhere = JobId {
+    assert_eq!(listed(BatchSystem::Slurm, stdout), expected);
+    let id = |stdout| BatchSystem::Slurm.job_id(stdout);
+    let remote_id = JobId {
         number: "4711".to_owned(),
         cluster: Some("other".to_owned()),
     };
-    assert_eq!(id("4711;other\n"), Some(elsewhere));
+    assert_eq!(id("4711;other\n"), Some(remote_id));
     assert_eq!(
         id("quota: 3 of 9\n4711\nbye\n"),
         Some("4711".to_owned().into())
@@ -74,24 +74,24 @@ fn grid_engine_says_which_jobs_are_in_error() {
             "<job_list state=\"x\"><JB_job_number>{id}</JB_job_number><JB_name>muster-p-0a-{id}</JB_name><state>{state}</state></job_list>"
         )
     };
-    let printed = job_list(1, "r") + &job_list(2, "Eqw") + &job_list(3, "hqw") + "</job_info>";
-    let wanted = [
+    let stdout = job_list(1, "r") + &job_list(2, "Eqw") + &job_list(3, "hqw") + "</job_info>";
+    let expected = [
         job("1 muster-p-0a-1", ListedState::Running, "runs (r)"),
         job("2 muster-p-0a-2", ListedState::Stuck, "error state (Eqw)"),
         job("3 muster-p-0a-3", ListedState::Waiting, "held (hqw)"),
     ];
-    assert_eq!(listed(BatchSystem::GridEngine, &printed), wanted);
+    assert_eq!(listed(BatchSystem::GridEngine, &stdout), expected);
     let definition = definition(BatchSystem::GridEngine);
-    let cut = definition
+    let truncated = definition
         .system
         .listed(&definition, &BTreeMap::new(), "<job_info>");
-    assert!(cut.is_err(), "an answer that was cut is none");
+    assert!(truncated.is_err(), "an answer that was cut is none");
 }
 
 #[test]
 fn htcondor_says_why_a_job_is_held() {
-    let printed = "muster-p-0a-1 7 5 Cannot open the log file\nmuster-p-0a-2 8 2 undefined\n";
-    let wanted = [
+    let stdout = "muster-p-0a-1 7 5 Cannot open the log file\nmuster-p-0a-2 8 2 undefined\n";
+    let expected = [
         job(
             "7 muster-p-0a-1",
             ListedState::Stuck,
@@ -99,7 +99,7 @@ fn htcondor_says_why_a_job_is_held() {
         ),
         job("8 muster-p-0a-2", ListedState::Running, "runs"),
     ];
-    assert_eq!(listed(BatchSystem::HtCondor, printed), wanted);
+    assert_eq!(listed(BatchSystem::HtCondor, stdout), expected);
 }
 
 #[test]
@@ -109,8 +109,8 @@ fn jobs_of_other_systems_are_found_by_name_or_number() {
         list: String::new(),
         cancel: "qdel {id}; echo {x}".to_owned(),
     };
-    let printed = "12.head  me  long  R\n99 muster-p-0a-7 Q\n";
-    let wanted = [
+    let stdout = "12.head  me  long  R\n99 muster-p-0a-7 Q\n";
+    let expected = [
         job(
             "12.head muster-p-0a-4",
             ListedState::Present,
@@ -122,7 +122,7 @@ fn jobs_of_other_systems_are_found_by_name_or_number() {
             "99 muster-p-0a-7 Q",
         ),
     ];
-    assert_eq!(listed(system.clone(), printed), wanted);
+    assert_eq!(listed(system.clone(), stdout), expected);
     assert_eq!(
         system.job_id("Job <31> is submitted"),
         Some("31".to_owned().into())
@@ -131,23 +131,23 @@ fn jobs_of_other_systems_are_found_by_name_or_number() {
         system.job_id("Memory reservation is (MB): 2048\nJob <7> is submitted"),
         Some("7".to_owned().into())
     );
-    for (printed, id) in [
+    for (stdout, id) in [
         ("ƒ2Ab3\n", "ƒ2Ab3"),
         ("fAbC\n", "fAbC"),
         ("warning: 2 queues\nƒAbC\n", "ƒAbC"),
     ] {
-        assert_eq!(system.job_id(printed), Some(id.to_owned().into()));
+        assert_eq!(system.job_id(stdout), Some(id.to_owned().into()));
     }
-    let mut gone = Job::new(0, request(1), None);
-    (gone.id, gone.reason) = (Some("7".to_owned()), "7 me muster-p-0a-1".to_owned());
+    let mut stale_job = Job::new(0, request(1), None);
+    (stale_job.id, stale_job.reason) = (Some("7".to_owned()), "7 me muster-p-0a-1".to_owned());
     let (jobs, pool) = (
-        BTreeMap::from([(1, gone.clone())]),
+        BTreeMap::from([(1, stale_job.clone())]),
         definition(system.clone()),
     );
-    let ids = |printed| {
+    let ids = |stdout| {
         Vec::from_iter(
             system
-                .listed(&pool, &jobs, printed)
+                .listed(&pool, &jobs, stdout)
                 .unwrap()
                 .into_iter()
                 .map(|job| job.id),
@@ -155,10 +155,10 @@ fn jobs_of_other_systems_are_found_by_name_or_number() {
     };
     assert!(ids("7 me thesis\n").is_empty());
     assert_eq!(ids("7 me thesis\n8 me muster-p-0a-1\n"), ["muster-p-0a-1"]);
-    gone.id = Some("$(reboot)".to_owned());
+    stale_job.id = Some("$(reboot)".to_owned());
     let cancel = system.cancel(
         &definition(system.clone()),
-        &[("n".to_owned(), &gone)],
+        &[("n".to_owned(), &stale_job)],
         false,
     );
     assert_eq!(cancel[0].words[2], "qdel '$(reboot)'; echo {x}");

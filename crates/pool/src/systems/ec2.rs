@@ -1,7 +1,7 @@
-//! Amazon EC2, through the `aws` command. Each job is an instance.
+//! Runs workers on Amazon EC2, using the `aws` command. Each job is one instance.
 //!
-//! An instance shares no disk with the foreman. Its user data downloads the `muster` executable,
-//! and contains a one-time token for the worker's identity.
+//! An instance shares no disk with the foreman. Its user data script downloads the `muster`
+//! executable, and contains a one-time token with which the worker fetches its credentials.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +31,8 @@ impl Handler for Ec2Settings {
         message.contains("DryRunOperation")
     }
 
-    fn job_id(&self, printed: &str) -> Option<JobId> {
-        let reply: Value = serde_json::from_str(printed).ok()?;
+    fn job_id(&self, stdout: &str) -> Option<JobId> {
+        let reply: Value = serde_json::from_str(stdout).ok()?;
         Some(
             reply["Instances"][0]["InstanceId"]
                 .as_str()?
@@ -67,9 +67,9 @@ impl Handler for Ec2Settings {
         &self,
         _definition: &Definition,
         _jobs: &BTreeMap<u64, Job>,
-        printed: &str,
+        stdout: &str,
     ) -> Result<Vec<ListedJob>, String> {
-        let reply: Value = serde_json::from_str(printed).unwrap_or_default();
+        let reply: Value = serde_json::from_str(stdout).unwrap_or_default();
         let reservations = reply["Reservations"]
             .as_array()
             .ok_or("`aws ec2 describe-instances` printed an incomplete list")?;
@@ -94,7 +94,8 @@ impl Handler for Ec2Settings {
                 state: match state {
                     "pending" => ListedState::Waiting,
                     "shutting-down" | "terminated" => ListedState::Ended,
-                    // A stopped instance still incurs charges for its disk.
+                    // Report a stopped instance as stuck so that it is terminated, because its disk
+                    // is still billed.
                     "stopping" | "stopped" => ListedState::Stuck,
                     _ => ListedState::Running,
                 },
@@ -176,16 +177,16 @@ impl Handler for Ec2Settings {
 
 /// The file with the user data, in the job's directory.
 const USER_DATA: &str = "user-data";
-/// The tags by which a pool finds its instances, and tells them apart.
+/// Tags that identify an instance's pool and job.
 const POOL_TAG: &str = "muster-pool";
 const JOB_TAG: &str = "muster-job";
-/// The time after which a new instance appears in every listing.
+/// How long a new instance may be missing from listings.
 const CONSISTENCY_DELAY_MS: u64 = 5 * 60_000;
-/// The options of `aws` that say where and as whom it calls. They apply to every call.
+/// The `aws` options that select the endpoint and account. They are passed to every call.
 const GLOBAL_OPTIONS: [&str; 4] = ["--region", "--profile", "--endpoint-url", "--ca-bundle"];
 
-/// Returns the script that an instance runs at its first boot. However it ends, the instance shuts
-/// down, which terminates it.
+/// Returns the script that an instance runs on first boot. Whenever the script exits, it shuts the
+/// instance down, which terminates it.
 fn user_data(settings: &Ec2Settings, submission: &JobSubmission<'_>) -> String {
     let (url, name) = (quote(&settings.program_url), &submission.files.name);
     format!(
@@ -229,13 +230,13 @@ END-{name}
     )
 }
 
-/// Whether the instances are spot instances, or options may make them so.
+/// Returns whether spot instances are requested, or might be through the user's options.
 fn may_be_spot(settings: &Ec2Settings, definition: &Definition) -> bool {
     settings.is_spot || definition.has_option(&["--instance-market-options", "--launch-template"])
 }
 
-/// Returns the command that prints a signed URL of the `muster` executable for one instance, if the
-/// executable is in S3. The command calls no service.
+/// Returns the command that prints a presigned URL for the `muster` executable, if the executable
+/// is in S3. The command works offline.
 pub fn sign_program_url(definition: &Definition) -> Option<CommandLine> {
     let BatchSystem::Ec2(settings) = &definition.system else {
         return None;
@@ -243,7 +244,7 @@ pub fn sign_program_url(definition: &Definition) -> Option<CommandLine> {
     let url = Some(settings.program_url.as_str()).filter(|url| url.starts_with("s3://"))?;
     let seconds = (2 * INSTANCE_START_MS / 1_000).to_string();
     let mut line = CommandLine::new(["aws", "s3", "presign", url, "--expires-in", &seconds]);
-    // `--endpoint-url` is that of EC2.
+    // Leave out `--endpoint-url`, which points to EC2 and not to S3.
     for name in ["--region", "--profile"] {
         if let Some(value) = definition.option_values(&[name]).last() {
             line.words.extend([name.to_owned(), value.to_owned()]);
@@ -252,7 +253,7 @@ pub fn sign_program_url(definition: &Definition) -> Option<CommandLine> {
     Some(line)
 }
 
-/// Whether a job is a new instance that lists may lack although it exists. EC2's guide to eventual
+/// Returns whether `job` is an instance so new that listings may omit it. EC2's guide to eventual
 /// consistency says to allow five minutes.
 pub(crate) fn may_be_unlisted(now: WallMs, definition: &Definition, job: &Job) -> bool {
     matches!(definition.system, BatchSystem::Ec2(_))
@@ -261,7 +262,7 @@ pub(crate) fn may_be_unlisted(now: WallMs, definition: &Definition, job: &Job) -
         && now.saturating_sub(job.submitted_ms) < CONSISTENCY_DELAY_MS
 }
 
-fn submit(settings: &Ec2Settings, submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
+fn submit(settings: &Ec2Settings, submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
     let (definition, name) = (submission.definition, &submission.files.name);
     let mut tags = settings.tags.clone();
     tags.entry("Name".to_owned())
@@ -274,16 +275,16 @@ fn submit(settings: &Ec2Settings, submission: &JobSubmission<'_>, more: &[&str])
         tags.iter()
             .map(|(key, value)| json!({ "Key": key, "Value": value })),
     );
-    let tagged =
+    let tag_specifications =
         json!(["instance", "volume"].map(|kind| json!({ "ResourceType": kind, "Tags": tags })));
     let mut line = CommandLine::new(["aws", "ec2", "run-instances"]);
     line.words.extend(definition.options.iter().cloned());
-    let own = [
+    let pool_args = [
         ["--count", "1"],
-        // A repeated request starts no second instance.
+        // The client token makes the request idempotent.
         ["--client-token", name],
         ["--instance-initiated-shutdown-behavior", "terminate"],
-        ["--tag-specifications", &tagged.to_string()],
+        ["--tag-specifications", &tag_specifications.to_string()],
         [
             "--user-data",
             &format!("file://{}", submission.path(USER_DATA)),
@@ -291,19 +292,19 @@ fn submit(settings: &Ec2Settings, submission: &JobSubmission<'_>, more: &[&str])
         ["--output", "json"],
     ]
     .map(|pair| pair.map(str::to_owned));
-    line.words.extend(own.into_iter().flatten());
+    line.words.extend(pool_args.into_iter().flatten());
     if settings.is_spot {
         let market = json!({ "MarketType": "spot", "SpotOptions": { "SpotInstanceType": "one-time", "InstanceInterruptionBehavior": "terminate" } });
         line.words
             .extend(["--instance-market-options".to_owned(), market.to_string()]);
     }
     line.words
-        .extend(more.iter().map(|word| (*word).to_owned()));
+        .extend(extra_args.iter().map(|arg| (*arg).to_owned()));
     line
 }
 
-fn call(definition: &Definition, words: &[&str]) -> CommandLine {
-    let mut line = CommandLine::new(["aws", "ec2"].iter().chain(words).copied());
+fn call(definition: &Definition, args: &[&str]) -> CommandLine {
+    let mut line = CommandLine::new(["aws", "ec2"].iter().chain(args).copied());
     for name in GLOBAL_OPTIONS {
         let value = definition.option_values(&[name]).last();
         line.words.extend(

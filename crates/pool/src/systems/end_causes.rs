@@ -1,33 +1,33 @@
-//! Recognises the messages in which batch systems report why a job ended.
+//! Recognises the messages in which batch systems report why they ended or rejected a job.
 
 use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, TimeLimit};
 
 use crate::BatchSystem;
 
 impl BatchSystem {
-    /// Returns the reason that a batch system has written to the output of a job.
+    /// Returns the termination cause that the batch system wrote to a job's output, if any.
     pub fn output_end_cause(output: &str) -> Option<JobEndCause> {
         find(output, IN_OUTPUTS)
     }
 
-    /// Whether a rejection says that the user has reached a limit on jobs or on their total
-    /// resources.
+    /// Returns whether a rejection means that the user has reached a limit on the number of jobs or
+    /// on their total resources.
     pub(crate) fn is_job_limit(refusal: &str) -> bool {
         let refusal = refusal.to_lowercase();
-        // One job may exceed a limit "on resource ncpus" by itself.
-        !refusal.contains("on resource") && JOB_LIMITS.iter().any(|words| refusal.contains(words))
+        // Exclude limits such as "on resource ncpus", which a single job may exceed by itself.
+        !refusal.contains("on resource") && JOB_LIMITS.iter().any(|phrase| refusal.contains(phrase))
     }
 }
 
 /// Returns the cause of the first phrase that occurs in `text`, ignoring case.
 pub(super) fn find(text: &str, phrases: &[(&str, JobEndCause)]) -> Option<JobEndCause> {
     let text = text.to_lowercase();
-    let found = phrases.iter().find(|(words, _)| text.contains(words));
+    let found = phrases.iter().find(|(phrase, _)| text.contains(phrase));
     found.map(|(_, cause)| *cause)
 }
 
-/// The messages of Slurm, PBS and LSF in a job's output. Memory is last, because Slurm also reports
-/// processes that were killed long before the end.
+/// Messages that Slurm, PBS and LSF write to a job's output, in order of priority. Memory comes
+/// last, because Slurm also reports processes that ran out of memory long before the job ended.
 pub(super) const IN_OUTPUTS: &[(&str, JobEndCause)] = &[
     ("due to time limit", TimeLimit),
     ("due to preemption", Preempted),
@@ -47,7 +47,8 @@ pub(super) const IN_OUTPUTS: &[(&str, JobEndCause)] = &[
     ("oom-kill event", Memory),
     ("oom_kill event", Memory),
 ];
-/// Slurm's "job submit limit" is omitted, because it appears in every rejection by a policy.
+/// Phrases that indicate a job limit. Slurm's "job submit limit" is left out, because it appears in
+/// every policy rejection.
 const JOB_LIMITS: [&str; 12] = [
     "maxsubmit",
     "grpsubmit",

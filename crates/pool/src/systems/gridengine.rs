@@ -1,4 +1,4 @@
-//! Grid Engine.
+//! Submits, lists and cancels a pool's jobs on Grid Engine (SGE or UGE).
 
 use std::collections::BTreeMap;
 
@@ -36,8 +36,9 @@ impl Handler for GridEngine {
         Some(submit(submission, &["-w", "v"]))
     }
 
-    fn needs_trial(&self, job: &Job, _is_usual: bool) -> bool {
-        // Grid Engine accepts a job that is too long for every queue, and never starts it.
+    fn needs_trial(&self, job: &Job, _is_default_request: bool) -> bool {
+        // Validate each time limit with a dry run, because Grid Engine accepts a job that is too
+        // long for every queue and then never starts it.
         job.time_limit_ms.is_some()
     }
 
@@ -56,9 +57,9 @@ impl Handler for GridEngine {
         &self,
         _definition: &Definition,
         _jobs: &BTreeMap<u64, Job>,
-        printed: &str,
+        stdout: &str,
     ) -> Result<Vec<ListedJob>, String> {
-        if !printed.contains("</job_info>") {
+        if !stdout.contains("</job_info>") {
             return Err("`qstat -xml` printed an incomplete list".to_owned());
         }
         let job = |part: &str| {
@@ -78,7 +79,7 @@ impl Handler for GridEngine {
                 reason: format!("{reason} ({state})"),
             })
         };
-        Ok(printed.split("<job_list").skip(1).filter_map(job).collect())
+        Ok(stdout.split("<job_list").skip(1).filter_map(job).collect())
     }
 
     fn cancel(
@@ -93,11 +94,11 @@ impl Handler for GridEngine {
     }
 
     fn job_shape(&self, definition: &Definition) -> JobShape {
-        // The slots may be a range, as in `-pe smp 4-8`.
+        // The slot count may be a range, as in `-pe smp 4-8`. The lower bound is used.
         let slots = definition
             .options
             .windows(3)
-            .rfind(|words| words[0] == "-pe");
+            .rfind(|args| args[0] == "-pe");
         let resources = definition
             .option_values(&["-l"])
             .flat_map(|list| list.split(','));
@@ -109,7 +110,7 @@ impl Handler for GridEngine {
             fixes_memory: definition.lists_resource(&["h_vmem"]),
             fixes_gpus: definition.lists_resource(&["gpu"]),
             fixes_time: definition.lists_resource(&["h_rt"]),
-            cores: slots.and_then(|words| words[2].split('-').next()?.parse().ok()),
+            cores: slots.and_then(|args| args[2].split('-').next()?.parse().ok()),
             gpus: gpus.last().and_then(|(_, count)| count.parse().ok()),
             ranks: None,
         }
@@ -135,23 +136,23 @@ impl Handler for GridEngine {
         Some(CommandLine::new(["qacct", "-j", job.id.as_deref()?]))
     }
 
-    fn accounted_end_cause(&self, printed: &str) -> Option<JobEndCause> {
-        // Job ids are reused, and the last record is the most recent.
-        end_cause(printed.rsplit("=====").next()?)
+    fn accounted_end_cause(&self, stdout: &str) -> Option<JobEndCause> {
+        // Use the last record, which is the most recent, because job ids are reused.
+        end_cause(stdout.rsplit("=====").next()?)
     }
 }
 
-fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
+fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
     let definition = submission.definition;
     let (directory, output) = (&submission.files.directory, submission.path("output"));
     let fixed = [
         "qsub", "-terse", "-notify", "-S", "/bin/sh", "-j", "y", "-wd", directory, "-o", &output,
     ];
-    let mut words: Vec<String> = fixed.map(str::to_owned).into();
-    let given = definition.job_shape();
-    let cores = given.cores.unwrap_or(submission.cores()).max(1);
-    if cores > 1 && !given.fixes_cores {
-        words.extend(["-pe".to_owned(), "smp".to_owned(), cores.to_string()]);
+    let mut args: Vec<String> = fixed.map(str::to_owned).into();
+    let user_shape = definition.job_shape();
+    let cores = user_shape.cores.unwrap_or(submission.cores()).max(1);
+    if cores > 1 && !user_shape.fixes_cores {
+        args.extend(["-pe".to_owned(), "smp".to_owned(), cores.to_string()]);
     }
     let time = submission
         .seconds()
@@ -164,33 +165,36 @@ fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     let names = submission.excluded.iter();
     let names: Vec<String> = names.map(|name| format!("{name}|{name}.*")).collect();
     let excluded = (!names.is_empty()).then(|| format!("hostname=!({})", names.join("|")));
-    let gpus = Some(submission.job.shape.gpus).filter(|gpus| *gpus > 0 && !given.fixes_gpus);
+    let gpus = Some(submission.job.shape.gpus).filter(|gpus| *gpus > 0 && !user_shape.fixes_gpus);
     let gpus = gpus.map(|gpus| format!("gpu={gpus}"));
     for resource in time.into_iter().chain(memory).chain(gpus).chain(excluded) {
-        words.extend(["-l".to_owned(), resource]);
+        args.extend(["-l".to_owned(), resource]);
     }
-    words.extend(definition.options.iter().cloned());
+    args.extend(definition.options.iter().cloned());
     // The last `-N` wins, so this overrides the user's options.
-    words.extend(["-N".to_owned(), submission.files.name.clone()]);
-    words.extend(more.iter().map(|word| (*word).to_owned()));
-    words.push(submission.path("script"));
-    CommandLine::new(words)
+    args.extend(["-N".to_owned(), submission.files.name.clone()]);
+    args.extend(extra_args.iter().map(|arg| (*arg).to_owned()));
+    args.push(submission.path("script"));
+    CommandLine::new(args)
 }
 
-/// Returns the text of the first element of this name. Names of jobs and states need no unescaping.
+/// Returns the text of the first XML element called `name`. Job names and states need no
+/// unescaping.
 fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = xml.split_once(&format!("<{name}>"))?;
     rest.split_once("</").map(|(text, _)| text)
 }
 
-/// `h_vmem` limits the address space of all processes together. The worker and its helpers map up to 420 MiB.
+/// Headroom added to `h_vmem`, which limits the combined address space of all processes. The worker
+/// and its helpers map up to 420 MiB.
 const WORKER_ADDRESS_SPACE_MIB: u64 = 512;
 
-/// Reads a record of `qacct`. Code 37 stands for the limits of both time and memory.
+/// Determines why a job ended from its `qacct` record. Failure code 37 covers both time and memory
+/// limits, so the job's usage decides.
 fn end_cause(record: &str) -> Option<JobEndCause> {
     let field = |name: &str| {
         let mut fields = record.lines().filter_map(|line| line.split_once(' '));
-        Some(fields.find(|(known, _)| *known == name)?.1.trim())
+        Some(fields.find(|(key, _)| *key == name)?.1.trim())
     };
     let request = |name: &str| {
         let mut requests = field("category")?.split([' ', ',']);
@@ -204,14 +208,15 @@ fn end_cause(record: &str) -> Option<JobEndCause> {
             .position(|prefix| unit.to_uppercase().starts_with(prefix));
         Some(number * power.map_or(1.0, |power| f64::from(1 << 10).powf(power as f64 + 1.0)))
     };
-    let is_near =
+    let is_near_limit =
         |used: &str, limit: &str| Some(amount(field(used)?)? >= 0.9 * amount(request(limit)?)?);
     match field("failed")?.split([' ', ':']).next()? {
         "44" | "45" => Some(TimeLimit),
         "46" | "47" => Some(Memory),
-        "37" if is_near("ru_wallclock", "h_rt=") == Some(true) => Some(TimeLimit),
-        "37" if is_near("maxvmem", "h_vmem=") == Some(true) => Some(Memory),
-        // The exceeded limit is the queue's, not the job's.
+        "37" if is_near_limit("ru_wallclock", "h_rt=") == Some(true) => Some(TimeLimit),
+        "37" if is_near_limit("maxvmem", "h_vmem=") == Some(true) => Some(Memory),
+        // The job was not near its own limits, so it must have hit a queue limit that it did not
+        // set.
         "37" if request("h_rt=").is_some() => Some(Memory),
         "37" => Some(TimeLimit),
         _ => None,

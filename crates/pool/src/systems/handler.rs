@@ -8,7 +8,7 @@ use super::JobShape;
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, JobFiles, JobId, ListedJob};
 
-/// Builds the commands of one batch system, and reads their answers. It runs nothing itself.
+/// Builds one batch system's commands and parses their output. It runs nothing itself.
 pub trait Handler {
     /// Returns the batch system's name on the command line.
     fn name(&self) -> &'static str;
@@ -24,7 +24,7 @@ pub trait Handler {
         user: u32,
     ) -> Vec<ListCommand>;
 
-    /// Reads the output of a command of [`Handler::list`].
+    /// Parses the output of a [`Handler::list`] command.
     ///
     /// # Errors
     /// Fails if the list is incomplete.
@@ -43,7 +43,7 @@ pub trait Handler {
         at_once: bool,
     ) -> Vec<CommandLine>;
 
-    /// Parses the user's size options.
+    /// Determines which resources the user's submit options already specify.
     fn job_shape(&self, definition: &Definition) -> JobShape;
 
     /// Returns alternative names for the batch system.
@@ -56,14 +56,14 @@ pub trait Handler {
         None
     }
 
-    /// Reads the output of the last command of [`Handler::submit`].
-    fn job_id(&self, printed: &str) -> Option<JobId> {
-        only_job_id(printed, |line| {
+    /// Parses the job id from the output of the last [`Handler::submit`] command.
+    fn job_id(&self, stdout: &str) -> Option<JobId> {
+        only_job_id(stdout, |line| {
             is_number(line).then(|| line.to_owned().into())
         })
     }
 
-    /// Returns a command that says whether a job would be accepted, without running a job.
+    /// Returns a trial: a dry-run command that checks whether the job would be accepted.
     fn trial(&self, _submission: &JobSubmission<'_>) -> Option<CommandLine> {
         None
     }
@@ -78,12 +78,13 @@ pub trait Handler {
         false
     }
 
-    /// Returns whether a job is tried although the pool's first trial has passed.
-    fn needs_trial(&self, _job: &Job, _is_usual: bool) -> bool {
+    /// Returns whether this job needs its own trial even though the pool's first trial has passed.
+    fn needs_trial(&self, _job: &Job, _is_default_request: bool) -> bool {
         false
     }
 
-    /// Returns the options with which a pool would lose track of its jobs, with the reasons.
+    /// Returns the submit options that users may not pass because the pool would lose track of its
+    /// jobs, each with a reason.
     fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
         &[]
     }
@@ -109,27 +110,30 @@ pub trait Handler {
         false
     }
 
-    /// Returns whether a job may have a queue's time limit that its worker cannot find out.
+    /// Returns whether a queue may impose a time limit that the worker cannot discover.
     fn hides_time_limit(&self) -> bool {
         false
     }
 
-    /// Returns the time between two lists while jobs wait. Schedulers of clusters are busy.
+    /// Returns the interval between listings while jobs are queued. The default is long to limit
+    /// the load on the scheduler.
     fn list_interval_ms(&self) -> u64 {
         15_000
     }
 
-    /// Returns a job's paths of the program and the identity, if it has no shared directory.
+    /// Returns the paths of the executable and the identity file on the job's host, for systems
+    /// without a shared directory.
     fn own_files(&self, _version: &str) -> Option<(String, String)> {
         None
     }
 
-    /// Returns further files that a submission needs, with their names in the job's directory.
+    /// Returns the names and contents of extra files to write to the job's directory.
     fn more_files(&self, _submission: &JobSubmission<'_>) -> Vec<(&'static str, String)> {
         Vec::new()
     }
 
-    /// Returns the first lines of a job's script. With several nodes they start it again on each.
+    /// Returns the first lines of a job script. In a multi-node job, they rerun the script on each
+    /// node.
     fn script_start(&self, _definition: &Definition, _files: &JobFiles) -> String {
         String::new()
     }
@@ -139,7 +143,8 @@ pub trait Handler {
         None
     }
 
-    /// Returns the variable that numbers a job's nodes from 0, if a job may have several.
+    /// Returns the environment variable that holds a node's zero-based index, if the system
+    /// supports multi-node jobs.
     fn node_variable(&self) -> Option<&'static str> {
         None
     }
@@ -165,23 +170,23 @@ pub trait Handler {
         None
     }
 
-    /// Reads why a job has ended from the output of [`Handler::accounting`].
-    fn accounted_end_cause(&self, _printed: &str) -> Option<JobEndCause> {
+    /// Parses why a job ended from the output of [`Handler::accounting`].
+    fn accounted_end_cause(&self, _stdout: &str) -> Option<JobEndCause> {
         None
     }
 
-    /// Returns the reason that the last list has given for a job which has lost its workers.
+    /// Returns why a job lost its workers, according to the last listing.
     fn listed_end_cause(&self, _job: &Job) -> Option<JobEndCause> {
         None
     }
 }
 
-/// The signs that a batch system is set up on a host.
+/// How to detect that a batch system is set up on a host.
 #[derive(Clone, Copy, Debug)]
 pub struct Signs {
     /// The command that submits jobs.
     pub program: &'static str,
-    /// The variable that names its configuration.
+    /// The environment variable that points to the system's configuration.
     pub variable: &'static str,
     /// The default configuration file, used if `variable` is unset.
     pub file: Option<&'static str>,
@@ -189,10 +194,10 @@ pub struct Signs {
     pub outage_texts: &'static [&'static str],
 }
 
-/// Finds the job ID among the lines that wrappers may add. If it is ambiguous, returns `None` and
-/// leaves it to the next listing.
-pub(super) fn only_job_id(printed: &str, of_line: fn(&str) -> Option<JobId>) -> Option<JobId> {
-    let mut ids = printed.lines().map(str::trim).filter_map(of_line);
+/// Finds the job id in a submit command's output, to which site wrappers may add lines. Returns
+/// `None` if it is ambiguous, so that the next listing supplies the id.
+pub(super) fn only_job_id(stdout: &str, parse_line: fn(&str) -> Option<JobId>) -> Option<JobId> {
+    let mut ids = stdout.lines().map(str::trim).filter_map(parse_line);
     ids.next().filter(|first| ids.all(|other| other == *first))
 }
 

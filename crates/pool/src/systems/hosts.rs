@@ -1,4 +1,4 @@
-//! Workers that are started without a batch system: on this host, or on others by ssh.
+//! Starts workers without a batch system, either on this host or on other hosts over SSH.
 //!
 //! Each worker runs in its own session, so it outlives the connection. The pool finds it by name in
 //! the host's process list.
@@ -69,40 +69,40 @@ impl Handler for Hosts {
         _user: u32,
     ) -> Vec<ListCommand> {
         let prefix = definition.job_prefix();
-        // The brackets keep the search from finding itself.
+        // The `[m]` keeps `grep` from matching its own command line.
         let pattern = format!("--name=[m]{}[0-9]*", prefix.trim_start_matches('m'));
         let script = format!(
             "grep -ao -e {} /proc/[0-9]*/cmdline 2>/dev/null\necho end\n",
             quote(&pattern)
         );
         let hosts = definition.system.hosts().unwrap_or_default();
-        let ask = |host: &str| ListCommand {
+        let list_host = |host: &str| ListCommand {
             line: script_on(definition, host, script.clone()),
             host: Some(host.to_owned()),
             cluster: None,
         };
-        hosts.into_iter().map(ask).collect()
+        hosts.into_iter().map(list_host).collect()
     }
 
     fn listed(
         &self,
         _definition: &Definition,
         _jobs: &BTreeMap<u64, Job>,
-        printed: &str,
+        stdout: &str,
     ) -> Result<Vec<ListedJob>, String> {
-        if printed.lines().next_back() != Some("end") {
+        if stdout.lines().next_back() != Some("end") {
             return Err("the list of processes is not complete".to_owned());
         }
         let mut jobs = BTreeMap::new();
-        for line in printed.lines() {
+        for line in stdout.lines() {
             let found = line.strip_prefix("/proc/").and_then(|rest| {
                 let (process, name) = rest.split_once("/cmdline:--name=")?;
                 Some((name, process.parse::<u32>().ok()?))
             });
             if let Some((name, process)) = found {
-                // The first process has started the others.
-                let first = jobs.entry(name).or_insert(process);
-                *first = process.min(*first);
+                // Keep the lowest process id, which is taken to be the parent of the others.
+                let lowest_pid = jobs.entry(name).or_insert(process);
+                *lowest_pid = process.min(*lowest_pid);
             }
         }
         let job = |(name, process): (&str, u32)| ListedJob {
@@ -154,7 +154,6 @@ impl Handler for Hosts {
         (!self.is_local).then(|| (format!("../muster-{version}"), "./identity".to_owned()))
     }
 
-    /// Returns the command that prints what a job has written.
     fn output(&self, definition: &Definition, name: &str, job: &Job) -> Option<CommandLine> {
         let host = job.host.as_deref().filter(|_| !self.is_local)?;
         Some(script_on(
@@ -165,21 +164,21 @@ impl Handler for Hosts {
     }
 }
 
-/// Where files of workers are on their hosts.
+/// The directory for worker files on remote hosts.
 const PLACE: &str = "${XDG_CACHE_HOME:-$HOME/.cache}/muster/pools";
 
-/// Returns the command that runs `words` on a host. The login shell there may be tcsh, so it gets
-/// only quoted words.
-fn on_host(definition: &Definition, host: &str, words: &[&str]) -> CommandLine {
+/// Returns a command that runs `args` on `host`. Passes only quoted arguments and no shell syntax,
+/// because the remote login shell may be tcsh.
+fn on_host(definition: &Definition, host: &str, args: &[&str]) -> CommandLine {
     if definition.system == BatchSystem::Local
         || host == "localhost" && definition.options.is_empty()
     {
-        return CommandLine::new(words.iter().copied());
+        return CommandLine::new(args.iter().copied());
     }
     let mut line = CommandLine::new(["ssh"]);
     let ssh = SshLine::default().args(definition.options.iter().map(String::as_str));
     line.words.extend(ssh.unattended().to(host));
-    line.words.extend(words.iter().map(|word| quote(word)));
+    line.words.extend(args.iter().map(|arg| quote(arg)));
     line
 }
 
@@ -188,20 +187,20 @@ fn script_on(definition: &Definition, host: &str, script: String) -> CommandLine
     on_host(definition, host, &["sh", "-s"]).reading(CommandInput::Text(script))
 }
 
-/// Returns a line that ends its script on a host where the program cannot run.
+/// Returns a shell line that exits if the host's OS or architecture does not match the executable.
 fn check_machine(submission: &JobSubmission<'_>) -> String {
-    let wanted = format!("Linux {}", submission.machine);
+    let platform = format!("Linux {}", submission.machine);
     format!(
-        "test \"$(uname -sm)\" = \"{wanted}\" || {{ echo \"the host is $(uname -sm), and the program is for {wanted}\" >&2; exit 1; }}"
+        "test \"$(uname -sm)\" = \"{platform}\" || {{ echo \"the host is $(uname -sm), and the program is for {platform}\" >&2; exit 1; }}"
     )
 }
 
-/// Gives the worker of a foreman that systemd runs a scope of its own: it outlives the foreman's
-/// unit, and can make cgroups for its tasks.
+/// Shell code that sets `$r` to a `systemd-run` prefix if the foreman runs under systemd. In its
+/// own scope, the worker outlives the foreman's unit and can create cgroups for its tasks.
 const OWN_SCOPE: &str = "r='systemd-run --user --scope --quiet --collect --property=Delegate=yes'\n\
                          test -n \"${INVOCATION_ID-}\" && $r true < /dev/null > /dev/null 2>&1 || r=\n";
 
-/// Writes the files of a job on its host, and removes the files of old jobs.
+/// Returns shell code that writes a job's files on its host and removes the files of old jobs.
 fn files(submission: &JobSubmission<'_>) -> String {
     let name = &submission.files.name;
     let prefix = submission.definition.job_prefix();

@@ -1,5 +1,5 @@
-//! HTCondor. Jobs may belong to another user and see no shared directory, so their files are
-//! transferred.
+//! Submits, lists and cancels a pool's jobs on HTCondor. A job may run as another user and without
+//! a shared directory, so its files are sent with HTCondor's file transfer.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -40,8 +40,8 @@ impl Handler for HtCondor {
         Some(submit(submission, &["-dry-run", "-"]))
     }
 
-    fn job_id(&self, printed: &str) -> Option<JobId> {
-        only_job_id(printed, job_id)
+    fn job_id(&self, stdout: &str) -> Option<JobId> {
+        only_job_id(stdout, job_id)
     }
 
     fn list(
@@ -69,13 +69,13 @@ impl Handler for HtCondor {
         &self,
         _definition: &Definition,
         _jobs: &BTreeMap<u64, Job>,
-        printed: &str,
+        stdout: &str,
     ) -> Result<Vec<ListedJob>, String> {
         let job = |line: &str| {
             let mut parts = line.trim().splitn(4, ' ');
             let (name, id, state) = (parts.next()?, parts.next()?, parts.next()?);
             let reason = parts.next().unwrap_or_default();
-            let (listed, word) = match state {
+            let (listed, label) = match state {
                 "1" => (ListedState::Waiting, "idle"),
                 "5" if HELD_ON_PURPOSE.iter().any(|text| reason.contains(text)) => {
                     (ListedState::Waiting, "held")
@@ -92,12 +92,12 @@ impl Handler for HtCondor {
                 cluster: None,
                 state: listed,
                 reason: match reason {
-                    "undefined" | "" => word.to_owned(),
-                    reason => format!("{word}: {reason}"),
+                    "undefined" | "" => label.to_owned(),
+                    reason => format!("{label}: {reason}"),
                 },
             })
         };
-        Ok(printed.lines().filter_map(job).collect())
+        Ok(stdout.lines().filter_map(job).collect())
     }
 
     fn cancel(
@@ -171,8 +171,8 @@ impl Handler for HtCondor {
         ))
     }
 
-    fn accounted_end_cause(&self, printed: &str) -> Option<JobEndCause> {
-        find(printed, HTCONDOR_REASONS)
+    fn accounted_end_cause(&self, stdout: &str) -> Option<JobEndCause> {
+        find(stdout, HTCONDOR_REASONS)
     }
 
     fn listed_end_cause(&self, job: &Job) -> Option<JobEndCause> {
@@ -195,7 +195,7 @@ fn setting<'a>(definition: &'a Definition, name: &str) -> Option<&'a str> {
     Some(value.trim())
 }
 
-/// Returns the description of a job.
+/// Returns the contents of a job's submit description file.
 fn description(submission: &JobSubmission<'_>) -> String {
     let directory = &submission.files.directory;
     let program = submission.path("muster");
@@ -205,14 +205,14 @@ fn description(submission: &JobSubmission<'_>) -> String {
          when_to_transfer_output = ON_EXIT\ntransfer_output_files = \"\"\n\
          output = output\nerror = output\n"
     );
-    // This file would override the same settings among the user's options.
-    let given = HtCondor.job_shape(submission.definition);
-    if !given.fixes_cores {
+    // Leave out any resource that the user's options set, because this file would override them.
+    let user_shape = HtCondor.job_shape(submission.definition);
+    if !user_shape.fixes_cores {
         text += &format!("request_cpus = {}\n", submission.cores());
     }
     // Writing to a String cannot fail.
     if let Some(memory) = submission.memory_mib()
-        && !given.fixes_memory
+        && !user_shape.fixes_memory
     {
         let _written = writeln!(text, "request_memory = {memory}M");
     }
@@ -220,7 +220,7 @@ fn description(submission: &JobSubmission<'_>) -> String {
     if setting(submission.definition, "requestdisk").is_none() {
         let _written = writeln!(text, "request_disk = {disk_kib}");
     }
-    if submission.job.shape.gpus > 0 && !given.fixes_gpus {
+    if submission.job.shape.gpus > 0 && !user_shape.fixes_gpus {
         let _written = writeln!(text, "request_gpus = {}", submission.job.shape.gpus);
     }
     if !submission.excluded.is_empty() {
@@ -233,24 +233,26 @@ fn description(submission: &JobSubmission<'_>) -> String {
     text + "queue\n"
 }
 
-fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
-    let mut words = vec!["condor_submit".to_owned(), "-terse".to_owned()];
-    words.extend(submission.definition.options.iter().cloned());
+fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
+    let mut args = vec!["condor_submit".to_owned(), "-terse".to_owned()];
+    args.extend(submission.definition.options.iter().cloned());
     // The last `-batch-name` wins, so this overrides the user's options.
-    words.extend(["-batch-name".to_owned(), submission.files.name.clone()]);
-    words.extend(more.iter().map(|word| (*word).to_owned()));
-    words.push(submission.path("submit"));
-    CommandLine::new(words)
+    args.extend(["-batch-name".to_owned(), submission.files.name.clone()]);
+    args.extend(extra_args.iter().map(|arg| (*arg).to_owned()));
+    args.push(submission.path("submit"));
+    CommandLine::new(args)
 }
 
-/// Reads `FIRST - LAST`, the jobs of the submission.
+/// Parses the cluster id from the output of `condor_submit -terse`, which has the form `FIRST -
+/// LAST`.
 fn job_id(line: &str) -> Option<JobId> {
     let first = line.split_once(" - ").map_or(line, |(first, _)| first);
     let number = first.strip_suffix(".0").unwrap_or(first);
     is_number(number).then(|| number.to_owned().into())
 }
 
-/// Returns a command for the scheduler to which the options send jobs.
+/// Returns a command line for `program` that targets the same scheduler as the user's submit
+/// options.
 fn command(program: &str, definition: &Definition) -> CommandLine {
     let mut line = CommandLine::new([program]);
     for (option, names) in [
@@ -271,12 +273,13 @@ fn command(program: &str, definition: &Definition) -> CommandLine {
 /// Returns the command that prints why a job has left the queue.
 fn history(definition: &Definition, id: &str) -> CommandLine {
     let mut line = command("condor_history", definition);
-    let more = [id, "-limit", "1", "-af", "RemoveReason", "HoldReason"];
-    line.words.extend(more.map(str::to_owned));
+    let extra_args = [id, "-limit", "1", "-af", "RemoveReason", "HoldReason"];
+    line.words.extend(extra_args.map(str::to_owned));
     line
 }
 
-/// Returns the command that prints the output of a running job, which is on its host until the end.
+/// Returns the command that prints a running job's output, which stays on the job's host until the
+/// job ends.
 fn tail(definition: &Definition, id: &str) -> CommandLine {
     let mut line = command("condor_tail", definition);
     (line.words).extend([
@@ -287,13 +290,13 @@ fn tail(definition: &Definition, id: &str) -> CommandLine {
     line
 }
 
-/// The disk of a job beyond that of its tasks: for the program and the cache.
+/// Extra disk space that a job requests for the executable and the worker's cache.
 const WORKER_DISK_KIB: u64 = 1 << 20;
 /// Substrings of hold reasons which mean that a user or the submit command will release the job.
 const HELD_ON_PURPOSE: [&str; 3] = ["condor_hold", "user's request", "Spooling"];
 
-/// Keywords in hold and removal reasons. Sites write their own messages; the default message quotes
-/// the policy expression.
+/// Keywords to look for in hold and removal reasons. The list is broad because sites write their
+/// own messages, and the default message quotes the policy expression.
 const HTCONDOR_REASONS: &[(&str, JobEndCause)] = &[
     ("memory", Memory),
     ("residentsetsize", Memory),

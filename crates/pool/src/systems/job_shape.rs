@@ -1,7 +1,8 @@
-//! The size of a job, as far as the user's options for the batch system determine it.
+//! Describes which parts of a batch job's size are already fixed, and so cannot be chosen by the
+//! pool.
 
-/// What the user's options, or the host, determine about each node of a job. A pool requests only
-/// the resources that are not fixed.
+/// The per-node resources that are fixed by the user's submit options or by the host. A pool
+/// requests only the resources that are not fixed.
 #[derive(Clone, Copy, Debug, Default)]
 #[allow(
     clippy::struct_excessive_bools,
@@ -12,15 +13,15 @@ pub struct JobShape {
     pub(crate) fixes_memory: bool,
     pub(crate) fixes_gpus: bool,
     pub(crate) fixes_time: bool,
-    /// The smallest number of cores that the options give to a node, if it is known.
+    /// The minimum number of cores per node under these options, if known.
     pub(crate) cores: Option<u32>,
     pub(crate) gpus: Option<u32>,
-    /// The number of Slurm tasks on a node. The job's cores are a multiple of this number.
+    /// Number of Slurm tasks per node. The job's core count is a multiple of this.
     pub(crate) ranks: Option<u32>,
 }
 
 impl JobShape {
-    /// The shape of a job that gets a whole host, and can request nothing.
+    /// The shape of a job that always gets a whole host, so that everything is fixed.
     pub(super) const WHOLE_HOST: JobShape = JobShape {
         fixes_cores: true,
         fixes_memory: true,

@@ -4,12 +4,13 @@ use super::JobShape;
 use crate::{BatchSystem, Definition};
 
 impl Definition {
-    /// Returns the pool's option that makes a worker offer more than the batch system's options request.
+    /// Returns `--cores` or `--gpus` if that pool option makes a worker offer more than the submit
+    /// options request.
     pub fn oversized_option(&self) -> Option<&'static str> {
-        let given = self.system.job_shape(self);
-        let gpus = given.gpus.or(self.given_chunks().map(|_| 0));
-        if given.fixes_cores
-            && given
+        let user_shape = self.system.job_shape(self);
+        let gpus = user_shape.gpus.or(self.given_chunks().map(|_| 0));
+        if user_shape.fixes_cores
+            && user_shape
                 .cores
                 .is_some_and(|cores| self.cores_milli > Some(cores.saturating_mul(1_000)))
         {
@@ -27,7 +28,8 @@ impl Definition {
         shape
     }
 
-    /// Returns why the pool could not keep track of jobs with these options.
+    /// Rejects submit options that conflict with the pool's settings or would make it lose track of
+    /// its jobs.
     pub fn check_options(&self) -> Result<(), String> {
         for (names, reason) in self.system.refused_options() {
             if let Some(name) = names
@@ -48,7 +50,7 @@ impl Definition {
         self.check_slurm_options()
     }
 
-    /// Whether the pool's jobs request whole nodes, whatever their size.
+    /// Returns whether the pool's jobs request whole nodes instead of a number of cores.
     pub(crate) fn has_whole_nodes(&self) -> bool {
         let has_cores = self.cores_milli.is_some()
             || self.has_nodes_of_options
@@ -59,15 +61,15 @@ impl Definition {
         self.nodes.is_some() && !has_cores
     }
 
-    /// Whether the Slurm option `name` is given in abbreviated form, or combined with short flags
-    /// in one argument.
+    /// Returns whether the Slurm option `name` is given in abbreviated form, or combined with short
+    /// flags in one argument.
     fn has_abbreviated_option(&self, name: &str) -> bool {
-        let is_match = |word: &String| {
-            if word.starts_with("--") {
-                let given = word.split('=').next().unwrap_or_default();
-                given.len() > "--".len() && name.starts_with(given)
+        let is_match = |arg: &String| {
+            if arg.starts_with("--") {
+                let prefix = arg.split('=').next().unwrap_or_default();
+                prefix.len() > "--".len() && name.starts_with(prefix)
             } else {
-                let flags = word.strip_prefix('-').unwrap_or_default();
+                let flags = arg.strip_prefix('-').unwrap_or_default();
                 flags
                     .trim_start_matches(['H', 'O', 's', 'v'])
                     .starts_with(&name[1..])
@@ -97,17 +99,17 @@ impl Definition {
         Ok(())
     }
 
-    /// Returns the job name set in the user's options. In earlier releases it overrode the pool's
-    /// job name.
+    /// Returns the job name in the user's options. Jobs submitted by older releases are listed
+    /// under this name instead of the pool's.
     pub(crate) fn given_job_name(&self) -> Option<&str> {
         let names = self.system.name_options();
         self.option_values(names).last()
     }
 
-    /// Returns whether a resource list of the options, as after `-l`, has one of these words.
-    pub(super) fn lists_resource(&self, words: &[&str]) -> bool {
+    /// Returns whether any `-l` resource list contains one of `keywords`.
+    pub(super) fn lists_resource(&self, keywords: &[&str]) -> bool {
         self.option_values(&["-l"])
-            .any(|list| words.iter().any(|word| list.to_lowercase().contains(word)))
+            .any(|list| keywords.iter().any(|keyword| list.to_lowercase().contains(keyword)))
     }
 
     /// Returns the variables that `qsub -v NAME=VALUE,NAME` exports.
@@ -118,7 +120,7 @@ impl Definition {
             .collect()
     }
 
-    /// Whether the user's options include any of `names`.
+    /// Returns whether the user's options include any of `names`.
     pub(super) fn has_option(&self, names: &[&str]) -> bool {
         self.option_values(names).next().is_some()
     }
@@ -129,11 +131,11 @@ impl Definition {
         self.options
             .iter()
             .enumerate()
-            .filter_map(move |(at, word)| {
+            .filter_map(move |(index, arg)| {
                 names
                     .iter()
-                    .find_map(|name| match word.strip_prefix(name)? {
-                        "" => Some(self.options.get(at + 1).map_or("", String::as_str)),
+                    .find_map(|name| match arg.strip_prefix(name)? {
+                        "" => Some(self.options.get(index + 1).map_or("", String::as_str)),
                         rest if name.starts_with("--") => rest.strip_prefix('='),
                         rest => has_short_options.then_some(rest),
                     })

@@ -1,4 +1,5 @@
-//! OpenPBS and PBS Professional, as documented in qsub(1B), qstat(1B), qselect(1B) and pbsdsh(1B).
+//! Submits, lists and cancels a pool's jobs on OpenPBS and PBS Professional. See qsub(1B),
+//! qstat(1B), qselect(1B) and pbsdsh(1B).
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ impl Handler for Pbs {
         vec![submit(submission, &[])]
     }
 
-    /// PBS has no dry run, but it checks a held job like any other job.
+    /// Submits a held job, because PBS has no dry run but validates a held job like any other.
     fn trial(&self, submission: &JobSubmission<'_>) -> Option<CommandLine> {
         Some(submit(submission, &["-h", "-m", "n"]))
     }
@@ -45,13 +46,13 @@ impl Handler for Pbs {
         true
     }
 
-    /// A job limit does not mean that the options are invalid.
+    /// Treats a job limit as success, because it does not mean that the options are invalid.
     fn is_trial_success(&self, message: &str) -> bool {
         crate::BatchSystem::is_job_limit(message)
     }
 
-    fn job_id(&self, printed: &str) -> Option<JobId> {
-        only_job_id(printed, job_id)
+    fn job_id(&self, stdout: &str) -> Option<JobId> {
+        only_job_id(stdout, job_id)
     }
 
     fn list(
@@ -67,17 +68,17 @@ impl Handler for Pbs {
         &self,
         _definition: &Definition,
         _jobs: &BTreeMap<u64, Job>,
-        printed: &str,
+        stdout: &str,
     ) -> Result<Vec<ListedJob>, String> {
-        // A long value continues on the next line, after a tab.
-        let printed = format!("\n{}", printed.replace("\n\t", ""));
+        // Join wrapped lines: a long value continues on the next line after a tab.
+        let stdout = format!("\n{}", stdout.replace("\n\t", ""));
         let job = |text: &str| {
             let attribute = |name: &str| attribute(text, name);
             let (state, comment) = (
                 attribute("job_state")?,
                 attribute("comment").unwrap_or_default(),
             );
-            let (state, word) = match state {
+            let (state, label) = match state {
                 "Q" if comment.starts_with("Can Never Run") => (ListedState::Stuck, "queued"),
                 "Q" | "W" | "T" | "M" => (ListedState::Waiting, "queued"),
                 "S" | "U" => (ListedState::Running, "suspended"),
@@ -92,17 +93,18 @@ impl Handler for Pbs {
                 cluster: None,
                 state,
                 reason: if comment.is_empty() || state == ListedState::Running {
-                    word.to_owned()
+                    label.to_owned()
                 } else {
-                    format!("{word}: {comment}")
+                    format!("{label}: {comment}")
                 },
             })
         };
-        Ok(printed.split("\nJob Id:").skip(1).filter_map(job).collect())
+        Ok(stdout.split("\nJob Id:").skip(1).filter_map(job).collect())
     }
 
-    /// `qdel` sends SIGTERM to all processes, which kills the `tee` of a task that is still saving.
-    /// Only the worker reacts to SIGURG, but `qsig` reaches just the first node of a job.
+    /// Stops a busy single-node job with SIGURG, to which only the worker reacts. `qdel` would send
+    /// SIGTERM to all processes, killing for example the `tee` of a task that is still saving its
+    /// work. Other jobs get `qdel`, because `qsig` reaches only a job's first node.
     fn cancel(
         &self,
         definition: &Definition,
@@ -124,11 +126,11 @@ impl Handler for Pbs {
         let groups = [(&signal[..], busy), (&["qdel"], others)].into_iter();
         groups
             .filter(|(_, jobs)| !jobs.is_empty())
-            .map(|(words, jobs)| {
+            .map(|(args, jobs)| {
                 CommandLine::new(
-                    words
+                    args
                         .iter()
-                        .map(|word| (*word).to_owned())
+                        .map(|arg| (*arg).to_owned())
                         .chain(ids_of(&jobs)),
                 )
             })
@@ -181,7 +183,8 @@ impl Handler for Pbs {
             lines += include_str!("pbsdsh_on_each_node.sh");
         }
         if definition.has_whole_nodes() {
-            // If the node cannot query PBS, the worker must not fall back to the size of the chunk.
+            // Unset `NCPUS`, so that a worker that cannot query PBS uses the whole node instead of
+            // just the requested cores.
             lines += "unset NCPUS\n";
         }
         lines
@@ -204,8 +207,8 @@ impl Handler for Pbs {
         Some(CommandLine::new(["qstat", "-x", "-f", job.id.as_deref()?]))
     }
 
-    fn accounted_end_cause(&self, printed: &str) -> Option<JobEndCause> {
-        end_cause(&printed.replace("\n\t", ""))
+    fn accounted_end_cause(&self, stdout: &str) -> Option<JobEndCause> {
+        end_cause(&stdout.replace("\n\t", ""))
     }
 
     fn listed_end_cause(&self, job: &Job) -> Option<JobEndCause> {
@@ -213,7 +216,7 @@ impl Handler for Pbs {
     }
 }
 
-fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
+fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
     let output = submission.path("pbs-output");
     let mut line = CommandLine::new([
         "qsub", "-S", "/bin/sh", "-r", "n", "-j", "oe", "-o", &output,
@@ -227,8 +230,8 @@ fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     line.words
         .extend(submission.definition.options.iter().cloned());
     line.words
-        .extend(more.iter().map(|word| (*word).to_owned()));
-    // The last name takes precedence.
+        .extend(extra_args.iter().map(|arg| (*arg).to_owned()));
+    // The last `-N` wins, so this overrides the user's options.
     line.words.extend([
         "-N".to_owned(),
         submission.files.name.clone(),
@@ -237,10 +240,11 @@ fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     line
 }
 
-/// Returns the values of `-l` for the part of a job's size that the user has left open.
+/// Returns `-l` values for the resources that the user's options do not specify.
 fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
-    let (definition, wanted) = (submission.definition, &submission.job.shape);
-    // A chunk without a size may get one core and 256 MB, even on an exclusive node.
+    let (definition, requested) = (submission.definition, &submission.job.shape);
+    // State the node size explicitly, because a chunk (PBS's per-node unit of resources) without a
+    // size may get one core and 256 MB, even on an exclusive node.
     let node = definition.node_size.unwrap_or_default();
     let node_memory = if definition.no_memory {
         0
@@ -250,24 +254,24 @@ fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
     let amounts = [
         (
             "ncpus=",
-            u64::from(wanted.cores_milli.max(node.cores_milli) / 1_000),
+            u64::from(requested.cores_milli.max(node.cores_milli) / 1_000),
             "",
         ),
         ("mem=", submission.memory_mib().unwrap_or(node_memory), "mb"),
-        ("ngpus=", wanted.gpus.into(), ""),
+        ("ngpus=", requested.gpus.into(), ""),
     ];
     let is_given = |name: &str| definition.pbs_resource(name).is_some();
-    let open = amounts
+    let unspecified = amounts
         .into_iter()
         .filter(|(name, amount, _)| *amount > 0 && !is_given(name));
     let (nodes, mut resources) = (u64::from(definition.workers_per_job()), Vec::new());
     if definition.given_chunks().is_none() {
         if CHUNK_RESOURCES.split(' ').any(is_given) {
-            return open
+            return unspecified
                 .map(|(name, amount, unit)| format!("{name}{}{unit}", amount * nodes))
                 .collect();
         }
-        let chunk = open.map(|(name, amount, unit)| format!(":{name}{amount}{unit}"));
+        let chunk = unspecified.map(|(name, amount, unit)| format!(":{name}{amount}{unit}"));
         resources.push(format!("select={nodes}{}", String::from_iter(chunk)));
     }
     if definition.nodes.is_some() && !is_given("place=") && !is_given("nodes=") {
@@ -284,15 +288,15 @@ fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
 /// If one of these resources is requested for the whole job, PBS refuses `select` and `place`.
 const CHUNK_RESOURCES: &str = "ncpus= mem= ngpus= vmem= host= vnode= arch=";
 
-/// Reads `NUMBER.SERVER`.
+/// Parses a job id of the form `NUMBER.SERVER`.
 fn job_id(line: &str) -> Option<JobId> {
     let number = line.split('.').next()?;
     (is_number(number) && !line.contains(char::is_whitespace)).then(|| line.to_owned().into())
 }
 
-/// Returns the command that describes the user's jobs. Only `qstat -f` prints whole names, and it
-/// cannot select a user itself. It exits with status 35 or 153 if a job has ended meanwhile, but
-/// still prints the other jobs.
+/// Returns the command that lists the user's jobs. Only `qstat -f` prints full names, but it cannot
+/// filter by user, so `qselect` picks the jobs. Exit statuses 35 and 153 are ignored: they mean
+/// that a job ended in between, and the other jobs are still printed.
 fn list(definition: &Definition) -> CommandLine {
     let server = definition
         .option_values(&["-q"])
@@ -310,7 +314,8 @@ case $status in 35 | 153) ;; *) exit $status ;; esac"#;
     line
 }
 
-/// Reads `qstat -f`. The codes are `JOB_EXEC_*` of OpenPBS's `job.h`.
+/// Determines why a job ended from its `qstat -f` record. The exit statuses are the `JOB_EXEC_*`
+/// constants in OpenPBS's `job.h`.
 fn end_cause(record: &str) -> Option<JobEndCause> {
     match attribute(record, "Exit_status") {
         Some("-28" | "-29") => Some(TimeLimit),

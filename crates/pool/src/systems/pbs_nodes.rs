@@ -1,5 +1,7 @@
-//! Counts nodes and cores for PBS: how many the user's statements request, how many cores a node
-//! has, and how many a job was allocated.
+//! Counts nodes and cores for PBS: how many the user's options request, how large the cluster's
+//! nodes are, and how many nodes a job was allocated.
+//!
+//! PBS requests resources in chunks, each of which is placed on one host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +11,7 @@ use super::CommandLine;
 use super::pbs_record::{attribute, chunk_value, node_size};
 use crate::{BatchSystem, Definition, Pool};
 
-/// What a statement such as `select=2:ncpus=4+1:ncpus=8` or `nodes=3:ppn=4` asks for.
+/// The chunks requested by a statement such as `select=2:ncpus=4+1:ncpus=8` or `nodes=3:ppn=4`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Chunks {
     pub count: u32,
@@ -52,17 +54,18 @@ impl Definition {
         Some(self.given_chunks()?.count).filter(|count| *count > 1 && !is_packed)
     }
 
-    /// Returns the command that describes the nodes, if jobs of whole nodes must state their size.
+    /// Returns the command that lists node sizes, if the pool requests whole nodes and must tell
+    /// PBS their size.
     pub fn node_size_command(&self) -> Option<CommandLine> {
         (self.system == BatchSystem::Pbs && self.has_whole_nodes() && self.given_chunks().is_none())
             .then(|| CommandLine::new(["pbsnodes", "-a"]))
     }
 
-    /// Parses the output of `node_size_command`. Returns the cores and the memory that every node
-    /// has.
-    pub fn smallest_node(printed: &str) -> Option<Resources> {
-        // The parent of several virtual nodes has no resources itself.
-        let sizes = printed.split("\n\n").map(node_size);
+    /// Parses the output of `node_size_command`. Returns the minimum cores and the minimum memory
+    /// over all nodes.
+    pub fn smallest_node(stdout: &str) -> Option<Resources> {
+        // Skip empty nodes, because the parent of several virtual nodes has no resources itself.
+        let sizes = stdout.split("\n\n").map(node_size);
         let sizes =
             Vec::from_iter(sizes.filter(|size| size.cores_milli > 0 && size.memory_bytes > 0));
         Some(Resources {
@@ -78,7 +81,7 @@ impl Definition {
         statement.map(Chunks::parse)
     }
 
-    /// Returns the last value of a resource of `-l`, whose name is given with its `=`.
+    /// Returns the last value of the `-l` resource `name`, which must include the trailing `=`.
     pub(super) fn pbs_resource(&self, name: &str) -> Option<&str> {
         let resources = self.option_values(&["-l"]).flat_map(|list| list.split(','));
         let values = resources.filter_map(|resource| resource.trim().strip_prefix(name));
@@ -87,14 +90,14 @@ impl Definition {
 }
 
 impl Pool {
-    /// Warns if a list shows a job with more nodes than workers. The defaults and hooks of a site
-    /// may have changed the request.
-    pub fn compare_nodes(&mut self, definition: &Definition, printed: &str) {
+    /// Sets a warning if a listed job has more nodes than workers. This happens when a site's
+    /// defaults or hooks change the request.
+    pub fn compare_nodes(&mut self, definition: &Definition, stdout: &str) {
         if definition.system != BatchSystem::Pbs {
             return;
         }
         let workers = definition.workers_per_job();
-        for (name, nodes) in listed_nodes(printed) {
+        for (name, nodes) in listed_nodes(stdout) {
             if definition.job_number(&name).is_some() && nodes > workers {
                 self.unused_nodes = format!(
                     "job {name} has {nodes} nodes and workers on {workers}; remove the pool, and add \
@@ -105,14 +108,14 @@ impl Pool {
     }
 }
 
-/// Returns the number of hosts of each running job in what `qstat -f` has printed, by its name.
-fn listed_nodes(printed: &str) -> BTreeMap<String, u32> {
-    let printed = printed.replace("\n\t", "");
+/// Parses `qstat -f` output into a map from each running job's name to its number of hosts.
+fn listed_nodes(stdout: &str) -> BTreeMap<String, u32> {
+    let stdout = stdout.replace("\n\t", "");
     let job = |text: &str| {
         let chunks = attribute(text, "exec_host")?.split('+');
         let hosts = BTreeSet::from_iter(chunks.filter_map(|chunk| chunk.split('/').next()));
         let name = attribute(text, "Job_Name")?.to_owned();
         Some((name, u32::try_from(hosts.len()).ok()?))
     };
-    printed.split("Job Id:").filter_map(job).collect()
+    stdout.split("Job Id:").filter_map(job).collect()
 }

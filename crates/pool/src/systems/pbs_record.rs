@@ -1,4 +1,7 @@
 //! Parses the records that PBS prints for jobs (`qstat -f`) and for nodes (`pbsnodes`).
+//!
+//! PBS allocates resources in chunks. Each chunk lies on one host, but may span several of that
+//! host's virtual nodes.
 
 use std::collections::BTreeSet;
 
@@ -8,26 +11,26 @@ use muster_proto::{Resources, Span};
 /// The resources that a job has on one host.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct HostAllocation {
-    /// The sum of the job's chunks. A resource that the chunks do not state is 0.
+    /// The total of the job's chunks on this host. A resource that no chunk specifies is 0.
     pub size: Resources,
     /// The virtual nodes that hold the chunks.
     pub vnodes: BTreeSet<String>,
     pub is_exclusive: bool,
     pub host: String,
-    /// The MPI ranks of the chunks. `pbsdsh` starts a process for each rank.
+    /// Number of MPI ranks on this host. `pbsdsh` starts one process per rank.
     pub ranks: u32,
-    /// The rest of the job's wall time, if that is limited.
+    /// The job's remaining wall time, if it has a limit.
     pub time_left: Option<Span>,
 }
 
 impl HostAllocation {
     /// Reads the allocation of `job` from the output of `qstat -f`. `host_index` counts the job's
     /// distinct hosts from 0, like `PBS_NODENUM`.
-    pub fn parse(printed: &str, job: &str, host_index: usize) -> Option<HostAllocation> {
-        // A long value continues on the next line, after a tab.
-        let printed = printed.replace("\n\t", "");
+    pub fn parse(stdout: &str, job: &str, host_index: usize) -> Option<HostAllocation> {
+        // Join wrapped lines: a long value continues on the next line after a tab.
+        let stdout = stdout.replace("\n\t", "");
         let number = job.split('.').next();
-        let record = printed
+        let record = stdout
             .split("Job Id: ")
             .find(|record| record.split(['.', '\n']).next() == number)?;
         // Both attributes have an entry for each chunk: `n1/0*2+n2/0` and `(n1:ncpus=2)+(n2:ncpus=1)`.
@@ -38,24 +41,24 @@ impl HostAllocation {
             .unwrap_or_default()
             .split(")+(");
         let mut seen = BTreeSet::new();
-        let (own, _) = hosts
+        let (this_host, _) = hosts
             .clone()
             .filter(|(host, _)| seen.insert(*host))
             .nth(host_index)?;
-        let place = attribute(record, "Resource_List.place").unwrap_or_default();
+        let placement = attribute(record, "Resource_List.place").unwrap_or_default();
         let time = |name| parse_span(attribute(record, name)?).ok();
         let mut allocation = HostAllocation {
             time_left: time("Resource_List.walltime")
                 .map(|limit| limit - time("resources_used.walltime").unwrap_or_default()),
-            is_exclusive: place.split(':').any(|part| part.starts_with("excl")),
-            host: own.to_owned(),
+            is_exclusive: placement.split(':').any(|part| part.starts_with("excl")),
+            host: this_host.to_owned(),
             ..HostAllocation::default()
         };
         let mut ranks = chunk_ranks(record);
         for (host, slots) in hosts {
             let chunk = chunks.next().unwrap_or_default().trim_matches(['(', ')']);
             let ranks = ranks.next().unwrap_or(1);
-            if host == own {
+            if host == this_host {
                 allocation.ranks = allocation.ranks.saturating_add(ranks);
                 allocation.add_chunk(slots, chunk);
             }
@@ -63,10 +66,11 @@ impl HostAllocation {
         Some(allocation)
     }
 
-    /// Adds the rest of each virtual node that no other job may use. `printed` is the output of
-    /// `pbsnodes`. The job's memory stays as requested, because PBS enforces it as a limit.
-    pub fn add_exclusive_nodes(&mut self, printed: &str) {
-        let is_own = |record: &&str| {
+    /// Grows the allocation to the full size of the virtual nodes that the job holds exclusively.
+    /// `stdout` is the output of `pbsnodes`. Requested memory is left unchanged, because PBS
+    /// enforces it as a limit.
+    pub fn add_exclusive_nodes(&mut self, stdout: &str) {
+        let is_held_exclusively = |record: &&str| {
             record
                 .split_whitespace()
                 .next()
@@ -75,18 +79,18 @@ impl HostAllocation {
                     || attribute(record, "state")
                         .is_some_and(|state| state.contains("job-exclusive")))
         };
-        let sizes = printed.split("\n\n").filter(is_own).map(node_size);
-        let whole = sizes.fold(Resources::default(), |sum, size| sum.plus(&size));
-        self.size.cores_milli = self.size.cores_milli.max(whole.cores_milli);
-        self.size.gpus = self.size.gpus.max(whole.gpus);
+        let sizes = stdout.split("\n\n").filter(is_held_exclusively).map(node_size);
+        let total = sizes.fold(Resources::default(), |sum, size| sum.plus(&size));
+        self.size.cores_milli = self.size.cores_milli.max(total.cores_milli);
+        self.size.gpus = self.size.gpus.max(total.gpus);
         if self.size.memory_bytes == 0 {
-            self.size.memory_bytes = whole.memory_bytes;
+            self.size.memory_bytes = total.memory_bytes;
         }
     }
 
     fn add_chunk(&mut self, slots: &str, chunk: &str) {
         if chunk.is_empty() {
-            // Torque has no `exec_vnode`.
+            // Torque has no `exec_vnode`, so take the core count from `exec_host`.
             let cores = slots.split_once('*').map_or("1", |(_, cores)| cores);
             self.size = self
                 .size
@@ -113,7 +117,7 @@ pub(super) fn attribute<'a>(record: &'a str, name: &str) -> Option<&'a str> {
         .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(" = "))
 }
 
-/// Returns a resource of a chunk such as `2:ncpus=4:mem=1gb`.
+/// Returns the value of the resource `name` in a chunk such as `2:ncpus=4:mem=1gb`.
 pub(super) fn chunk_value<'a>(chunk: &'a str, name: &str) -> Option<&'a str> {
     chunk
         .split(':')

@@ -1,4 +1,4 @@
-//! Slurm.
+//! Submits, lists and cancels a pool's jobs on Slurm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,32 +37,32 @@ impl Handler for Slurm {
         Some(submit(submission, &["--test-only"]))
     }
 
-    fn needs_trial(&self, _job: &Job, is_usual: bool) -> bool {
-        !is_usual
+    fn needs_trial(&self, _job: &Job, is_default_request: bool) -> bool {
+        !is_default_request
     }
 
-    fn job_id(&self, printed: &str) -> Option<JobId> {
-        only_job_id(printed, job_id)
+    fn job_id(&self, stdout: &str) -> Option<JobId> {
+        only_job_id(stdout, job_id)
     }
 
-    /// Returns a command for each cluster that has, or may have got, a job of the pool.
+    /// Returns one command for each cluster that may have any of the pool's jobs.
     fn list(
         &self,
         definition: &Definition,
         jobs: &BTreeMap<u64, Job>,
         user: u32,
     ) -> Vec<ListCommand> {
-        let given = given_clusters(definition);
-        let mut clusters: BTreeSet<Option<&str>> = given.iter().copied().map(Some).collect();
+        let configured = given_clusters(definition);
+        let mut clusters: BTreeSet<Option<&str>> = configured.iter().copied().map(Some).collect();
         clusters.extend(
             jobs.values()
                 .filter_map(|job| job.cluster.as_deref())
                 .map(Some),
         );
-        if given.is_empty() && (jobs.is_empty() || jobs.values().any(|job| job.cluster.is_none())) {
+        if configured.is_empty() && (jobs.is_empty() || jobs.values().any(|job| job.cluster.is_none())) {
             clusters.insert(None);
         }
-        let ask = |cluster: Option<&str>| {
+        let list_cluster = |cluster: Option<&str>| {
             // Without `--all`, jobs in hidden partitions are left out.
             let mut line = CommandLine::new(["squeue", "--all", "--noheader", "--states=all"]);
             line.words.extend([
@@ -77,14 +77,14 @@ impl Handler for Slurm {
                 cluster: cluster.map(str::to_owned),
             }
         };
-        clusters.into_iter().map(ask).collect()
+        clusters.into_iter().map(list_cluster).collect()
     }
 
     fn listed(
         &self,
         _definition: &Definition,
         _jobs: &BTreeMap<u64, Job>,
-        printed: &str,
+        stdout: &str,
     ) -> Result<Vec<ListedJob>, String> {
         let job = |line: &str| {
             let mut parts = line.trim().split('|');
@@ -105,7 +105,7 @@ impl Handler for Slurm {
                 },
             })
         };
-        Ok(printed.lines().filter_map(job).collect())
+        Ok(stdout.lines().filter_map(job).collect())
     }
 
     fn cancel(
@@ -195,12 +195,12 @@ impl Handler for Slurm {
     }
 
     fn accounting(&self, _definition: &Definition, job: &Job) -> Option<CommandLine> {
-        // The listing has already shown the final state of a completed job.
+        // Skip a completed job, because the listing has already shown its final state.
         let id = job
             .id
             .as_deref()
             .filter(|_| !job.reason.starts_with("completed"))?;
-        // A job that was requeued has a record for each run.
+        // Pass `--duplicates`, because a requeued job has one record for each run.
         let mut line = CommandLine::new(
             "sacct --noheader --parsable2 --allocations --duplicates --format=State --jobs"
                 .split(' ')
@@ -211,9 +211,9 @@ impl Handler for Slurm {
         Some(line)
     }
 
-    fn accounted_end_cause(&self, printed: &str) -> Option<JobEndCause> {
-        let is_over = |line: &&str| !["PENDING", "RUNNING", ""].contains(&line.trim());
-        find(printed.lines().rfind(is_over)?, SLURM_STATES)
+    fn accounted_end_cause(&self, stdout: &str) -> Option<JobEndCause> {
+        let is_final_state = |line: &&str| !["PENDING", "RUNNING", ""].contains(&line.trim());
+        find(stdout.lines().rfind(is_final_state)?, SLURM_STATES)
     }
 
     fn listed_end_cause(&self, job: &Job) -> Option<JobEndCause> {
@@ -222,73 +222,77 @@ impl Handler for Slurm {
     }
 }
 
-fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
+fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
     let definition = submission.definition;
-    let mut words = vec![
+    let mut args = vec![
         "sbatch".to_owned(),
         "--parsable".to_owned(),
         format!("--output={}", submission.path("output")),
         format!("--chdir={}", submission.files.directory),
         "--open-mode=append".to_owned(),
     ];
-    words.extend(size_options(submission));
-    words.extend(submission.minutes().map(|time| format!("--time={time}")));
+    args.extend(size_options(submission));
+    args.extend(submission.minutes().map(|time| format!("--time={time}")));
     if !submission.excluded.is_empty() && !definition.has_option(&["--exclude", "-x"]) {
-        words.push(format!("--exclude={}", submission.excluded.join(",")));
+        args.push(format!("--exclude={}", submission.excluded.join(",")));
     }
-    words.extend(definition.options.iter().cloned());
-    // The last `--job-name` wins. The pool finds a job by name if it has not learned the id.
-    words.push(format!("--job-name={}", submission.files.name));
-    words.extend(more.iter().map(|word| (*word).to_owned()));
-    words.push(submission.path("script"));
-    CommandLine::new(words)
+    args.extend(definition.options.iter().cloned());
+    // Add this after the user's options, because the last `--job-name` wins and the pool needs the
+    // name to find a job whose id it missed.
+    args.push(format!("--job-name={}", submission.files.name));
+    args.extend(extra_args.iter().map(|arg| (*arg).to_owned()));
+    args.push(submission.path("script"));
+    CommandLine::new(args)
 }
 
-/// Returns the options for the part of a job's size that the user has left open.
+/// Returns options for the resources that the user's options do not specify.
 fn size_options(submission: &JobSubmission<'_>) -> Vec<String> {
-    let (definition, wanted) = (submission.definition, &submission.job.shape);
-    let (given, size) = (
+    let (definition, requested) = (submission.definition, &submission.job.shape);
+    let (user_shape, size) = (
         Slurm.job_shape(definition),
         SlurmSize::parse(&definition.options),
     );
-    // Without a node count, Slurm may put cores on nodes that have no worker.
-    let mut words = vec![format!("--nodes={}", definition.workers_per_job())];
-    if given.ranks.or(size.ntasks_per_gpu).is_none() {
-        words.push(
+    // Always give a node count, because Slurm could otherwise spread the cores over nodes that have
+    // no worker.
+    let mut args = vec![format!("--nodes={}", definition.workers_per_job())];
+    if user_shape.ranks.or(size.ntasks_per_gpu).is_none() {
+        args.push(
             definition
                 .nodes
                 .map_or("--ntasks=1", |_| "--ntasks-per-node=1")
                 .to_owned(),
         );
     }
-    // The job continues when a node fails.
-    words.extend(definition.nodes.map(|_| "--no-kill".to_owned()));
+    // Keep a multi-node job running when one node fails.
+    args.extend(definition.nodes.map(|_| "--no-kill".to_owned()));
     if definition.has_whole_nodes() {
-        words.push("--exclusive".to_owned());
-    } else if wanted.cores_milli > 0 && size.cpus_per_task.or(size.cpus_per_gpu).is_none() {
-        let cpus = submission.cores().div_ceil(given.ranks.unwrap_or(1));
-        words.push(format!("--cpus-per-task={cpus}"));
+        args.push("--exclusive".to_owned());
+    } else if requested.cores_milli > 0 && size.cpus_per_task.or(size.cpus_per_gpu).is_none() {
+        let cpus = submission.cores().div_ceil(user_shape.ranks.unwrap_or(1));
+        args.push(format!("--cpus-per-task={cpus}"));
     }
-    if !definition.no_memory && !given.fixes_memory {
+    if !definition.no_memory && !user_shape.fixes_memory {
         // Zero requests all the memory of a node.
         let memory = submission
             .memory_mib()
             .or(definition.has_whole_nodes().then_some(0));
-        words.extend(memory.map(|memory| format!("--mem={memory}M")));
+        args.extend(memory.map(|memory| format!("--mem={memory}M")));
     }
-    if wanted.gpus > 0 && !given.fixes_gpus {
-        // The user's `--gres` would replace the pool's.
+    if requested.gpus > 0 && !user_shape.fixes_gpus {
+        // Avoid `--gres` if the user passes it too, because the user's value would replace the
+        // pool's.
         let option = if size.gres.is_empty() {
             "--gres=gpu:"
         } else {
             "--gpus-per-node="
         };
-        words.push(format!("{option}{}", wanted.gpus));
+        args.push(format!("{option}{}", requested.gpus));
     }
-    words
+    args
 }
 
-/// Reads `NUMBER` or `NUMBER;CLUSTER`, or the sentence of a wrapper that drops `--parsable`.
+/// Parses `NUMBER` or `NUMBER;CLUSTER`. Also accepts "Submitted batch job NUMBER", in case a site's
+/// wrapper drops `--parsable`.
 fn job_id(line: &str) -> Option<JobId> {
     let rest = line.strip_prefix("Submitted batch job ").unwrap_or(line);
     let parts = rest
@@ -301,23 +305,24 @@ fn job_id(line: &str) -> Option<JobId> {
     })
 }
 
-/// Returns the clusters to which the options or the variables send jobs; none for the local one.
+/// Returns the clusters selected by the user's options or environment. An empty list means the
+/// local cluster.
 pub(super) fn given_clusters(definition: &Definition) -> Vec<&str> {
     let variable = |name: &str| definition.environment.get(name).map(String::as_str);
-    let given = definition
+    let configured = definition
         .option_values(&["-M", "--clusters", "--cluster"])
         .last();
-    let given = given
+    let configured = configured
         .or_else(|| variable("SBATCH_CLUSTERS"))
         .or_else(|| variable("SLURM_CLUSTERS"));
-    given
+    configured
         .unwrap_or_default()
         .split(',')
         .filter(|name| !name.is_empty())
         .collect()
 }
 
-/// Reads a run time such as `4:05`, `3:04:05` or `2-03:04:05`.
+/// Parses a run time such as `4:05`, `3:04:05` or `2-03:04:05`.
 fn run_time(text: &str) -> Option<Span> {
     let parts = text.rsplit([':', '-']).zip([1, 60, 3_600, 86_400]);
     parts
@@ -339,8 +344,8 @@ fn state_of(state: &str, reason: &str) -> ListedState {
     }
 }
 
-/// Signals the workers of a running job, or cancels the whole job. Slurm checks that its name is
-/// still the one that was listed.
+/// Returns the command that signals a running job's workers or cancels the whole job. Passes the
+/// listed name, so that Slurm ignores the command if the id has been reused.
 fn cancel(definition: &Definition, job: &Job, at_once: bool) -> Option<CommandLine> {
     let mut line = CommandLine::new(["scancel"]);
     line.words
@@ -348,7 +353,8 @@ fn cancel(definition: &Definition, job: &Job, at_once: bool) -> Option<CommandLi
     line.words
         .extend(job.listed_name.iter().map(|name| format!("--name={name}")));
     if !at_once && job.connected_ms.is_some() {
-        // In a multi-node job, the workers run as a job step instead of in the batch shell.
+        // Use `--batch` only for a single-node job. In a multi-node job, the workers run as a job
+        // step instead of in the batch shell.
         line.words
             .extend(definition.nodes.is_none().then(|| "--batch".to_owned()));
         line.words.push("--signal=TERM".to_owned());
@@ -392,5 +398,6 @@ const SLURM_STATES: &[(&str, JobEndCause)] = &[
     ("node_fail", NodeFailure),
 ];
 
-/// The launcher of pools with `--nodes` and of `--all-nodes`: `sh -c SCRIPT SRUN NODES COMMAND...`.
+/// The script that runs a command on every node of a job, for pools with `--nodes` and for
+/// `--all-nodes`. Usage: `sh -c SCRIPT SRUN NODES COMMAND...`.
 pub const SRUN_ON_EACH_NODE: &str = include_str!("srun_on_each_node.sh");

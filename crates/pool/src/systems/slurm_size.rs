@@ -1,4 +1,5 @@
-//! Parses the options that determine the size of a Slurm job, for pools and for Muster's `sbatch`.
+//! Parses the options that determine a Slurm job's size. Used by pools and by Muster's `sbatch`
+//! emulation.
 
 /// The size options of a job. An option that was not given is `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,12 +32,13 @@ pub struct SizeOption {
 }
 
 impl SlurmSize {
-    /// Reads the size from arguments of `sbatch`. Other options and invalid values are left to Slurm.
+    /// Extracts the size options from `sbatch` arguments. Ignores other options and invalid values,
+    /// which Slurm checks itself.
     pub fn parse(arguments: &[String]) -> SlurmSize {
         let mut size = SlurmSize::default();
-        for (at, argument) in arguments.iter().enumerate() {
-            if let Some((option, joined)) = find_option(argument)
-                && let Some(value) = joined.or(arguments.get(at + 1).map(String::as_str))
+        for (index, argument) in arguments.iter().enumerate() {
+            if let Some((option, inline_value)) = find_option(argument)
+                && let Some(value) = inline_value.or(arguments.get(index + 1).map(String::as_str))
             {
                 (option.set)(&mut size, value).ok();
             }
@@ -46,20 +48,20 @@ impl SlurmSize {
 
     /// Returns the number of Slurm tasks on each of `nodes` nodes.
     pub fn tasks_on_node(&self, nodes: u32) -> Option<u32> {
-        let for_gpus = || {
+        let from_gpus = || {
             Some(
                 self.ntasks_per_gpu?
                     .saturating_mul(self.stated_gpus(nodes)?),
             )
         };
-        let of_job = self.ntasks.map(|tasks| tasks / nodes);
-        of_job
+        let from_total = self.ntasks.map(|tasks| tasks / nodes);
+        from_total
             .or(self.ntasks_per_node)
-            .or_else(for_gpus)
+            .or_else(from_gpus)
             .map(|tasks| tasks.max(1))
     }
 
-    /// Returns the number of CPUs of each Slurm task.
+    /// Returns the number of CPUs per Slurm task.
     pub fn cpus_of_task(&self, nodes: u32) -> Option<u32> {
         self.cpus_per_task.or_else(|| {
             let cpus = self.cpus_per_gpu?.saturating_mul(self.gpus_on_node(nodes)?);
@@ -84,15 +86,16 @@ impl SlurmSize {
             .any(|entry| entry != "none" && !is_gpu(entry))
     }
 
-    /// Returns the GPUs on a node according to the options that do not depend on the task count.
+    /// Returns the GPUs per node from `--gpus-per-node`, `--gpus` or `--gres`, none of which depend
+    /// on the task count.
     fn stated_gpus(&self, nodes: u32) -> Option<u32> {
-        let listed = self.gres.iter().filter(|entry| is_gpu(entry));
-        let listed = listed
+        let from_gres = self.gres.iter().filter(|entry| is_gpu(entry));
+        let from_gres = from_gres
             .map(|entry| parse_gpus(entry).unwrap_or(1))
             .reduce(u32::saturating_add);
         self.gpus_per_node
             .or(self.gpus.map(|gpus| gpus.div_ceil(nodes)))
-            .or(listed)
+            .or(from_gres)
     }
 
     /// All options that determine the size.
@@ -189,7 +192,8 @@ fn find_option(argument: &str) -> Option<(SizeOption, Option<&str>)> {
         let (name, value) = long
             .split_once('=')
             .map_or((long, None), |(name, value)| (name, Some(value)));
-        // A name precedes the names that extend it, so an exact match comes first.
+        // An exact match is found first, because `OPTIONS` lists `mem` before `mem-per-cpu`, and so
+        // on.
         let option =
             options.find(|option| option.names.iter().any(|known| known.starts_with(name)))?;
         return Some((*option, value));

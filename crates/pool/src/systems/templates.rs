@@ -24,7 +24,7 @@ impl Handler for Templates {
             .definition
             .options
             .iter()
-            .map(|o| quote(o))
+            .map(|option| quote(option))
             .collect();
         let values = [
             ("{name}", quote(&submission.files.name)),
@@ -44,11 +44,12 @@ impl Handler for Templates {
         vec![shell(&fill(template, &values))]
     }
 
-    /// Takes the first word with a digit, as in `123.head`, `Submitted batch job 123` or `Job <123>
-    /// is submitted`. Prefers a line with a single word, then a line that mentions a job.
-    fn job_id(&self, printed: &str) -> Option<JobId> {
-        let is_one_word = printed.split_whitespace().count() == 1;
-        // Flux's IDs, such as `ƒAbC`, may have no digit.
+    /// Guesses the job id: the first word that contains a digit, as in `123.head`, `Submitted batch
+    /// job 123` or `Job <123> is submitted`. Prefers a line with a single word, and then a line
+    /// that contains the word "job".
+    fn job_id(&self, stdout: &str) -> Option<JobId> {
+        let is_one_word = stdout.split_whitespace().count() == 1;
+        // Also accept Flux ids such as `ƒAbC`, which may have no digit.
         let may_be_id = |text: &&str| {
             is_one_word
                 || text.starts_with('ƒ')
@@ -61,7 +62,7 @@ impl Handler for Templates {
                 .any(|word| word == "job");
             (line.split_whitespace().count() > 1, !is_about_job)
         };
-        let line = printed.trim().lines().filter(may_be_id).min_by_key(rank)?;
+        let line = stdout.trim().lines().filter(may_be_id).min_by_key(rank)?;
         let word = line.split_whitespace().find(may_be_id)?;
         let id = word.trim_matches(|letter: char| letter.is_ascii_punctuation());
         Some(id.to_owned().into())
@@ -82,15 +83,16 @@ impl Handler for Templates {
         &self,
         definition: &Definition,
         jobs: &BTreeMap<u64, Job>,
-        printed: &str,
+        stdout: &str,
     ) -> Result<Vec<ListedJob>, String> {
-        let is_end = |c: char| c.is_whitespace() || ",;|<>\"'()[]".contains(c);
-        let words: Vec<(&str, &str)> = printed
+        let is_separator = |c: char| c.is_whitespace() || ",;|<>\"'()[]".contains(c);
+        let words: Vec<(&str, &str)> = stdout
             .lines()
-            .flat_map(|line| line.split(is_end).map(move |word| (word, line)))
+            .flat_map(|line| line.split(is_separator).map(move |word| (word, line)))
             .collect();
         let lines_with = |id: &str| {
-            // PBS's `qstat` truncates ids such as `123.head.example.org`.
+            // Compare only the part before the first dot, because PBS's `qstat` truncates ids such
+            // as `123.head.example.org`.
             let short = id.split('.').next().unwrap_or(id);
             let lines = words
                 .iter()
@@ -99,18 +101,19 @@ impl Handler for Templates {
         };
         let by_name = words.iter().filter_map(|(word, line)| {
             let number = definition.job_number(word)?;
-            let is_of_other = |id: &String| {
+            let belongs_to_other_job = |id: &String| {
                 let lines = lines_with(id);
                 !lines.is_empty() && !lines.contains(line)
             };
             let id = jobs
                 .get(&number)
                 .and_then(|job| job.id.clone())
-                .filter(|id| !is_of_other(id));
-            // Without a number it is cancelled by its name.
+                .filter(|id| !belongs_to_other_job(id));
+            // If the id is unknown, use the name in its place so that the job can be cancelled.
             Some((number, id.unwrap_or_else(|| (*word).to_owned()), *line))
         });
-        // Once a listing has shown a job's name, a line with only its id belongs to another job.
+        // Match by id only if listings have not shown the job's name. Otherwise a line with just
+        // the id belongs to another job.
         let is_unnamed =
             |(number, job): &(&u64, &Job)| !job.reason.contains(&definition.job_name(**number));
         let by_id = jobs.iter().filter(is_unnamed).filter_map(|(number, job)| {
@@ -162,7 +165,7 @@ impl Handler for Templates {
     }
 }
 
-/// A command of the user, run by a shell.
+/// Wraps a user's command in `sh -c`.
 fn shell(command: &str) -> CommandLine {
     CommandLine::new(["sh", "-c", command])
 }
@@ -178,22 +181,22 @@ fn cancel(template: &str, name: &str, job: &Job) -> CommandLine {
 fn fill(template: &str, values: &[(&str, String)]) -> String {
     let mut rest = template;
     let mut filled = String::new();
-    // Braces in a value stay as they are.
-    while let Some(at) = rest.find('{') {
-        filled += &rest[..at];
-        rest = &rest[at..];
-        let known = values.iter().find(|(name, _)| rest.starts_with(name));
-        let (taken, value) = known.map_or((1, "{"), |(name, value)| (name.len(), value));
+    // Substitute in a single pass, so that braces inside a value are not expanded.
+    while let Some(index) = rest.find('{') {
+        filled += &rest[..index];
+        rest = &rest[index..];
+        let placeholder = values.iter().find(|(name, _)| rest.starts_with(name));
+        let (consumed, value) = placeholder.map_or((1, "{"), |(name, value)| (name.len(), value));
         filled += value;
-        rest = &rest[taken..];
+        rest = &rest[consumed..];
     }
     filled + rest
 }
 
-/// The time limit in templates if there is none.
+/// The time limit substituted into templates when the job has none.
 const DEFAULT_MINUTES: u64 = 24 * 60;
 
-/// Returns the user's commands that submit, list and cancel.
+/// Returns the user's submit, list and cancel templates.
 fn commands(definition: &Definition) -> [&str; 3] {
     if let BatchSystem::Command {
         submit,
