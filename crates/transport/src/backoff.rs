@@ -11,7 +11,7 @@ use crate::endpoint::{
 };
 use crate::identity::Credentials;
 
-/// Doubles the wait after each try, up to a limit, with jitter.
+/// Doubles the delay after each attempt, up to a limit, and adds jitter.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     next: Duration,
@@ -24,8 +24,8 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// Dials with a short timeout. A parent that starts in the meantime has missed the first
-    /// packets, which are only retransmitted at growing intervals.
+    /// Dials with a short timeout. QUIC retransmits its first packet at growing intervals, so
+    /// redialling reaches a peer that has just started sooner than waiting would.
     pub async fn dial(
         &self,
         address: SocketAddr,
@@ -33,25 +33,26 @@ impl Backoff {
         kind: LinkKind,
         roles: &[Role],
     ) -> Result<Link, DialError> {
-        let patience = Patience {
+        let timeouts = Patience {
             answer: ANSWER_TIMEOUT,
             // Fall back to TCP early if a person is waiting for the command.
             before_tcp: { credentials.peer().role.is_person() }.then_some(TCP_DELAY),
         };
-        dial_within(address, credentials, kind, roles, patience).await
+        dial_within(address, credentials, kind, roles, timeouts).await
     }
 
-    /// Returns the next wait: between half of the current step and all of it.
+    /// Returns the next delay, chosen at random between 50 % and 100 % of the current step.
     pub fn next_wait(&mut self) -> Duration {
         let step = self.next;
         self.next = (step * 2).min(BACKOFF_MAX);
-        // The standard library seeds this state from the system's random number generator.
+        // Use `RandomState` as a source of jitter, because the standard library seeds it randomly.
         let random = u32::try_from(RandomState::new().hash_one(0) % 1_000).unwrap_or(0);
         step / 2 + step * random / 2_000
     }
 }
 
-/// The first wait: longer than a process takes to restart.
+/// The initial delay, long enough for a process to restart.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
-/// The longest wait, so that children reconnect within two seconds of their parent's return.
+/// The maximum delay, chosen so that children reconnect within two seconds of their parent's
+/// return.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(2);

@@ -1,5 +1,8 @@
-//! Requests certificates from the authority: with an invitation, with this host's credentials, or
-//! as a renewal.
+//! Requests certificates from the federation's authority: with an invitation, with this host's
+//! credentials, or as a renewal.
+//!
+//! If the authority is unreachable, a foreman may instead reply to a worker with `Reserve`: shared
+//! credentials that it keeps for its site's workers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -37,24 +40,24 @@ pub async fn join(
     applicant.accept(leaf, trusted)
 }
 
-/// Redeems a one-time token at the foreman, and returns the pool worker's identity as text. Retries
-/// for up to `patience` if there is no answer.
+/// Redeems a pool worker's one-time token at the foreman, and returns the worker's credentials as
+/// PEM. Retries for up to `time_limit` if there is no answer.
 ///
 /// # Errors
 /// Fails if no process answers, or the token is used, expired or unknown.
 pub async fn redeem_worker_token(
     token: &Token,
     addresses: &[SocketAddr],
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<String, IdentityError> {
-    // A repeated request must have the same key.
+    // Generate the key outside the loop, because a retry must use the same key.
     let applicant = Applicant::new(token.federation())?;
     let (request, anonymous) = (
         applicant.ask_by_token(token, Some(Role::Worker), "worker")?,
         applicant.credentials()?,
     );
     let mut last_error = String::new();
-    let asked = async {
+    let retry_loop = async {
         loop {
             match ask_any(addresses, &anonymous, &request).await {
                 Ok(reply) => return reply,
@@ -63,7 +66,7 @@ pub async fn redeem_worker_token(
             sleep(Duration::from_secs(1)).await;
         }
     };
-    match timeout(patience, asked).await {
+    match timeout(time_limit, retry_loop).await {
         Ok(CertificateReply::Reserve(pem, _)) if token.is_for_text(&pem) => Ok(pem),
         Ok(CertificateReply::Reserve(..) | CertificateReply::Issued(..)) => {
             Err(IdentityError::OtherAuthority)
@@ -132,27 +135,29 @@ pub(crate) async fn renew_by(
     }
 }
 
-fn is_worse(own: &Credentials, shared: &Credentials) -> bool {
-    !own.need().is_usable()
-        || own.need() == Need::UrgentRenewal && own.expires_ms() < shared.expires_ms()
+fn is_worse(current: &Credentials, shared: &Credentials) -> bool {
+    !current.need().is_usable()
+        || current.need() == Need::UrgentRenewal && current.expires_ms() < shared.expires_ms()
 }
 
-/// Returns the shared credentials that a foreman has sent for the worker `wanted`, if the authority of `own` has issued them.
+/// Checks that the `shared` credentials from a foreman were issued by the same authority as
+/// `current` and suit the worker `wanted`. Returns them under that worker's name.
 fn shared_for(
-    own: &Credentials,
+    current: &Credentials,
     shared: &Credentials,
     wanted: &Peer,
 ) -> Result<Credentials, IdentityError> {
     shared
         .trusted()
         .signed()
-        .map(|trust| own.trusted().learn(&trust));
-    let issuer = own.trusted().issuer_of(shared.certificate().leaf());
+        .map(|trust| current.trusted().learn(&trust));
+    let issuer = current.trusted().issuer_of(shared.certificate().leaf());
     if issuer.is_none() || (wanted.role, &wanted.site) != (shared.peer().role, &shared.peer().site)
     {
         return Err(IdentityError::OtherAuthority);
     }
-    // A foreman of wire version 8 sends credentials that have a name.
+    // An older foreman (wire version 8) sends credentials that already have a name, so use those
+    // unchanged.
     if shared.is_shared() {
         shared.named(&wanted.name)
     } else {

@@ -1,4 +1,4 @@
-//! The only place that reads a clock.
+//! Access to the system clocks. No other module may read them directly.
 //!
 //! Drivers read the time here and pass it to the state machines. Monotonic time orders events and
 //! measures durations; wall-clock time is only used for display and for certificates.
@@ -7,14 +7,14 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use muster_proto::{Time, WallStart};
 
-/// The monotonic clock of this process. Copies share one start.
+/// This process's monotonic clock. Copies share the same start time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     start: Instant,
 }
 
 impl Clock {
-    /// Starts a clock at `Time(0)`. A process starts one and passes copies on.
+    /// Starts a clock at `Time(0)`. A process normally starts one clock and hands out copies.
     #[expect(
         clippy::disallowed_methods,
         reason = "the only place that reads the monotonic clock"
@@ -25,7 +25,7 @@ impl Clock {
         }
     }
 
-    /// The time since the start; never runs backwards.
+    /// Returns the time since the clock started. It never decreases.
     #[expect(
         clippy::disallowed_methods,
         reason = "the only place that reads the monotonic clock"
@@ -80,10 +80,10 @@ mod tests {
         let first = clock.now();
         assert!(clock.now() >= first);
         assert_eq!(clock.until(first), Duration::ZERO);
-        let left = clock.until(clock.now() + Span::secs(60));
+        let remaining = clock.until(clock.now() + Span::secs(60));
         assert!(
-            left > Duration::from_secs(50) && left <= Duration::from_secs(60),
-            "{left:?}"
+            remaining > Duration::from_secs(50) && remaining <= Duration::from_secs(60),
+            "{remaining:?}"
         );
         assert!(
             clock.until(Time(u64::MAX)) > Duration::from_secs(u64::MAX / 2_000_000),

@@ -10,7 +10,8 @@
 //! transfer does not affect frames. Where UDP is blocked, packets are tunnelled through TCP. Large
 //! files may use a [`TcpTransfer`] beside the bulk connection.
 //!
-//! The code that uses a [`Link`] checks frames, versions and role permissions.
+//! This module does not look at frames. The code that uses a [`Link`] checks them, their versions
+//! and the sender's permissions.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -67,7 +68,8 @@ pub enum LinkKind {
     Bulk,
     /// A request for a certificate and its reply. Listeners answer it themselves.
     Certificates,
-    /// One request about copies of a master's state, on up to two streams opened by the dialer.
+    /// One replication request to a master, such as a mirror or backup. It uses up to two streams,
+    /// opened by the dialer.
     Copies,
 }
 
@@ -79,7 +81,7 @@ impl LinkKind {
         LinkKind::Copies,
     ];
 
-    /// The ALPN names, the preferred one first.
+    /// Returns the ALPN names in order of preference.
     fn alpn(self) -> Vec<Vec<u8>> {
         let names: &[&[u8]] = match self {
             LinkKind::Control => &[b"muster/1"],
@@ -118,7 +120,7 @@ pub enum EndpointError {
     /// The certificate does not match the key, or the TLS library cannot use them.
     #[error("this process's certificate cannot be used")]
     Credentials(#[from] rustls::Error),
-    /// The cryptography provider lacks the cipher of QUIC's first packets.
+    /// The cryptography provider lacks the cipher suite for QUIC's Initial packets.
     #[error("the TLS library lacks the cipher suite that QUIC needs")]
     Cipher(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
 }
@@ -163,7 +165,7 @@ impl PeerRejection {
     }
 }
 
-/// The peers that a side accepts: their federation and roles.
+/// Which peers an endpoint accepts.
 #[derive(Clone, Debug)]
 struct PeerPolicy {
     federation: String,
@@ -171,7 +173,7 @@ struct PeerPolicy {
     trusted: Arc<TrustedKeys>,
 }
 
-/// A peer after its handshake.
+/// A peer that has passed `PeerPolicy`.
 struct Admitted {
     peer: Peer,
     kind: LinkKind,
@@ -185,21 +187,21 @@ struct Admitted {
 impl PeerPolicy {
     /// Checks a peer after its handshake. A rejected peer is disconnected and logged.
     fn admit(&self, connection: &quinn::Connection) -> Result<Admitted, PeerRejection> {
-        self.check(connection).inspect_err(|denial| {
-            let code = denial.code();
+        self.check(connection).inspect_err(|rejection| {
+            let code = rejection.code();
             connection.close(
                 quinn::VarInt::from_u32(code as u32),
-                denial.to_string().as_bytes(),
+                rejection.to_string().as_bytes(),
             );
-            log_refusal(connection.remote_address().ip(), denial);
+            log_refusal(connection.remote_address().ip(), rejection);
         })
     }
 
     fn check(&self, connection: &quinn::Connection) -> Result<Admitted, PeerRejection> {
         let kind = kind_of(connection).ok_or(PeerRejection::NoCertificate)?;
         let chain = chain_of(connection);
-        let (certificate, others) = chain.split_first().ok_or(PeerRejection::NoCertificate)?;
-        let peer = peer_of_chain(certificate, others, &self.federation)?;
+        let (certificate, intermediates) = chain.split_first().ok_or(PeerRejection::NoCertificate)?;
+        let peer = peer_of_chain(certificate, intermediates, &self.federation)?;
         let keys = keys_of(certificate);
         if let Some(reason) = self.trusted.revocation(&keys) {
             return Err(PeerRejection::Revoked { peer, reason });
@@ -243,7 +245,7 @@ fn kind_of(connection: &quinn::Connection) -> Option<LinkKind> {
 /// Logs a rejected peer. The port is omitted because it changes with each retry, and the log can
 /// only collapse identical lines.
 fn log_refusal(peer: IpAddr, reason: &dyn std::fmt::Display) {
-    // The reason may quote the peer, and control characters must not reach a terminal.
+    // Replace control characters, because the reason may quote the peer and is shown in a terminal.
     let reason = reason.to_string().replace(char::is_control, "?");
     tracing::warn!(%peer, %reason, "refused a peer");
 }

@@ -13,20 +13,20 @@ use tokio::time::timeout;
 use crate::endpoint::{CloseReason, Link};
 use crate::identity::TrustedKeys;
 
-/// Reads the frames of one stream. Holds little more than the frame that is arriving.
+/// Reads frames from one stream, buffering little more than the current frame.
 #[derive(Debug)]
 pub struct FrameReader {
     stream: RecvStream,
-    /// The version of the protocol that both sides speak.
+    /// The negotiated protocol version.
     version: u16,
     buffer: Vec<u8>,
     /// Offset of the next frame in `buffer`.
     start: usize,
-    /// Receives the trust lists that the peer sends.
+    /// Updated from the peer's `Trust` frames, which list trusted authorities and revoked keys.
     trusted: Option<Arc<TrustedKeys>>,
 }
 
-/// The reason why there is no next frame.
+/// The reason why no frame could be read.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The peer has ended the stream, or the connection is lost.
@@ -51,12 +51,12 @@ impl FrameReader {
         }
     }
 
-    /// The newest version of the protocol that both sides speak; known after `Hello`.
+    /// Returns the negotiated protocol version. It is only meaningful after the `Hello` exchange.
     pub fn version(&self) -> u16 {
         self.version
     }
 
-    /// Waits for the next frame of a peer with role `from`; cancel safe.
+    /// Waits for the next frame from a peer whose role is `from`. Cancel safe.
     ///
     /// # Errors
     /// See [`FrameError`]. Nothing can be read after an error.
@@ -83,8 +83,8 @@ impl FrameReader {
     /// Decodes the next frame if it has arrived completely. A frame that the role may not send is refused before its
     /// payload arrives.
     fn decode_next(&mut self, from: Role) -> Result<Option<Frame>, FrameError> {
-        let here = &self.buffer[self.start..];
-        let Some(head) = here.first_chunk::<HEADER_BYTES>() else {
+        let unread = &self.buffer[self.start..];
+        let Some(head) = unread.first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
         let header = Header::read(*head)?;
@@ -95,7 +95,7 @@ impl FrameReader {
             });
         }
         let length = HEADER_BYTES + header.bytes as usize;
-        let Some(payload) = here.get(HEADER_BYTES..length) else {
+        let Some(payload) = unread.get(HEADER_BYTES..length) else {
             return Ok(None);
         };
         let frame = Frame::decode_from(self.version, header, payload)?;
@@ -104,7 +104,7 @@ impl FrameReader {
         Ok(Some(frame))
     }
 
-    /// Discards what has been read, and memory beyond what ordinary frames need.
+    /// Discards consumed bytes, and shrinks the buffer after an unusually large frame.
     fn release_buffer(&mut self) {
         if self.start == self.buffer.len() {
             self.buffer.clear();
@@ -177,32 +177,32 @@ async fn try_exchange(
     link: &Link,
     side: LinkSide,
 ) -> Result<(SendStream, FrameReader), HelloError> {
-    let (mut sending, receiving) = match side {
+    let (mut send_stream, recv_stream) = match side {
         LinkSide::Dialer => link.open().await?,
         LinkSide::Listener => link.accept().await?,
     };
-    let mut frames = FrameReader::new(receiving);
+    let mut frames = FrameReader::new(recv_stream);
     frames.trusted = Some(Arc::clone(link.trusted()));
-    if sending.write_all(&encode_hello()).await.is_err() {
+    if send_stream.write_all(&encode_hello()).await.is_err() {
         return Err(link.closed().await.into());
     }
     match frames.next(link.peer().role).await {
-        Ok(Frame::Hello(theirs)) if theirs.newest < VERSIONS.0 || theirs.oldest > VERSIONS.1 => {
+        Ok(Frame::Hello(peer_hello)) if peer_hello.newest < VERSIONS.0 || peer_hello.oldest > VERSIONS.1 => {
             // Give the peer time to read our `Hello` and detect the mismatch itself.
             timeout(CLOSE_TIMEOUT, link.closed()).await.ok();
             Err(HelloError::Version {
-                oldest: theirs.oldest,
-                newest: theirs.newest,
+                oldest: peer_hello.oldest,
+                newest: peer_hello.newest,
             })
         }
-        Ok(Frame::Hello(theirs)) => {
-            frames.version = muster_proto::legacy::spoken_version(theirs.newest);
+        Ok(Frame::Hello(peer_hello)) => {
+            frames.version = muster_proto::legacy::spoken_version(peer_hello.newest);
             if let Some(trust) = trust_for(frames.version, link.trusted())
-                && sending.write_all(&trust).await.is_err()
+                && send_stream.write_all(&trust).await.is_err()
             {
                 return Err(link.closed().await.into());
             }
-            Ok((sending, frames))
+            Ok((send_stream, frames))
         }
         Ok(other) => Err(HelloError::NotHello(format!("{:?}", other.kind()))),
         Err(FrameError::Closed) => Err(link.closed().await.into()),
@@ -212,7 +212,8 @@ async fn try_exchange(
     }
 }
 
-/// Returns the frame with the list of revoked keys, if there is a list and the peer's version knows the frame.
+/// Encodes a `Trust` frame. Returns `None` if there is no trust list or the peer's version predates
+/// that frame.
 pub(crate) fn trust_for(version: u16, trusted: &TrustedKeys) -> Option<Vec<u8>> {
     let trust = trusted.signed().filter(|_| version >= TRUST_VERSION)?;
     let mut bytes = Vec::new();
@@ -235,7 +236,8 @@ fn encode_hello() -> Vec<u8> {
 const TRUST_VERSION: u16 = 5;
 /// The time to wait for a peer's `Hello` after the handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time to wait for a peer of an incompatible version to close the connection itself.
+/// How long to wait for a peer with an incompatible version to close the connection itself.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Bytes taken from the transport at a time, and kept between frames: ten packets of the largest size.
+/// Maximum size of one read, and the buffer capacity kept between frames. It holds ten packets of
+/// the largest size.
 const READ_BYTES: usize = 64 << 10;

@@ -1,8 +1,8 @@
 //! Identities: who a process is, and the authority that certifies it.
 //!
-//! A federation is all processes certified by one authority, which is a private key in a directory
-//! of its owner. The identity of a process is a certificate signed with that key. It carries
-//! exactly one URI, `muster://<federation>/<site>/<role>/<name>`. The TLS library verifies
+//! A federation consists of all processes certified by one authority, whose private key is kept in
+//! its owner's key directory. A process's identity is a certificate signed with that key. It
+//! carries exactly one URI, `muster://<federation>/<site>/<role>/<name>`. The TLS library verifies
 //! signatures, dates and one DNS name that all servers share; [`peer_of`] checks the URI after the
 //! handshake.
 //!
@@ -55,7 +55,8 @@ pub use worker_tokens::issue_worker_token;
 use credentials::{Certificate, federation_of, parse_pem, spki_of};
 use key_files::WriteMode;
 
-/// The DNS name in every certificate. The TLS library verifies no other kind of name; the URI holds the identity.
+/// The fixed DNS name in every certificate. It exists only for the TLS library to verify; the real
+/// identity is in the URI.
 pub const SERVER_NAME: &str = "muster.internal";
 
 /// The private key and certificate of a federation. Its holder decides which processes belong to the federation.
@@ -73,8 +74,9 @@ pub struct Authority {
 impl Authority {
     /// Opens the authority in `dir`, or creates one. Concurrent callers get the same authority.
     ///
-    /// `authority.key` holds the private key and the certificate; the authority exists as soon as this file does.
-    /// `authority.pem` is a copy of the certificate for people, and is created again when missing.
+    /// `authority.key` holds the private key and the certificate; the authority exists as soon as
+    /// this file does. `authority.pem` is a copy of the certificate for users, and is recreated if
+    /// it is missing.
     ///
     /// # Errors
     /// Fails if the directory or the key is accessible to others, belongs to another user or is
@@ -83,7 +85,7 @@ impl Authority {
         key_files::private_dir(dir)?;
         let key_path = dir.join(KEY_FILE);
         if dir.join(revocations::NEXT_KEY_FILE).exists() {
-            // A rotation is under way, or was interrupted.
+            // A key rotation is in progress or was interrupted, so wait for it or complete it.
             let _lock = key_files::lock(dir)?;
             Authority::finish_replacement(dir)?;
         }
@@ -163,32 +165,32 @@ impl Authority {
         &self.federation
     }
 
-    /// Issues a key and a certificate for `who`, valid for both ends of a connection.
+    /// Issues a key and a certificate for `identity`, valid for both ends of a connection.
     ///
     /// # Errors
     /// Fails if a name is not valid, or the system provides no random numbers.
-    pub fn issue(&self, who: &Peer) -> Result<Credentials, IdentityError> {
-        let life = match self.dir {
+    pub fn issue(&self, identity: &Peer) -> Result<Credentials, IdentityError> {
+        let lifetime = match self.dir {
             Some(_) => Duration::from_millis(CERTIFICATE_LIFE_MS),
             None => UNRENEWED_LIFE,
         };
-        self.issue_for(who, life)
+        self.issue_for(identity, lifetime)
     }
 
-    /// Issues a key and a certificate for `who` that is valid for `life`.
+    /// Issues a key and a certificate for `identity` that is valid for `lifetime`.
     ///
     /// # Errors
     /// Returns the same errors as [`Authority::issue`].
-    pub fn issue_for(&self, who: &Peer, life: Duration) -> Result<Credentials, IdentityError> {
+    pub fn issue_for(&self, identity: &Peer, lifetime: Duration) -> Result<Credentials, IdentityError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-        let leaf = self.certify(&key, who, None, life)?;
+        let leaf = self.certify(&key, identity, None, lifetime)?;
         let key =
             PrivateKeyDer::try_from(key.serialize_der()).map_err(|_| IdentityError::NoRandom)?;
         let certificate = Certificate::new(leaf, key, self.certificate.clone(), None);
         let certificate = certificate.map_err(IdentityError::Unusable)?;
         let trusted = Arc::clone(&self.trusted);
         let credentials =
-            Credentials::new(who.clone(), self.federation.clone(), certificate, trusted);
+            Credentials::new(identity.clone(), self.federation.clone(), certificate, trusted);
         Ok(match &self.dir {
             Some(dir) => credentials.renewed_by(dir),
             None => credentials,
@@ -199,10 +201,10 @@ impl Authority {
     fn renew(
         &self,
         leaf: &CertificateDer<'_>,
-        who: &Peer,
+        identity: &Peer,
     ) -> Result<CertificateDer<'static>, IdentityError> {
         let key = SubjectPublicKeyInfo::from_der(&spki_of(leaf)?)?;
-        self.certify(&key, who, None, Duration::from_millis(CERTIFICATE_LIFE_MS))
+        self.certify(&key, identity, None, Duration::from_millis(CERTIFICATE_LIFE_MS))
     }
 
     /// Issues a certificate for `key`. `holder` is the key that authenticated the request, if that
@@ -210,20 +212,20 @@ impl Authority {
     fn certify(
         &self,
         key: &impl PublicKeyData,
-        who: &Peer,
+        identity: &Peer,
         holder: Option<Digest>,
-        life: Duration,
+        lifetime: Duration,
     ) -> Result<CertificateDer<'static>, IdentityError> {
-        for name in [&who.site, &who.name] {
+        for name in [&identity.site, &identity.name] {
             if !is_name(name) {
                 return Err(IdentityError::BadName { name: name.clone() });
             }
         }
         let uri = format!(
             "muster://{}/{}/{}/{}",
-            self.federation, who.site, who.role, who.name
+            self.federation, identity.site, identity.role, identity.name
         );
-        let mut params = certificate_params(&who.to_string(), life);
+        let mut params = certificate_params(&identity.to_string(), lifetime);
         if let Some(holder) = holder {
             let unit = DnType::OrganizationalUnitName;
             params.distinguished_name.push(unit, holder.to_string());
@@ -259,10 +261,10 @@ impl Authority {
         let mut authority = Authority::parse(text).map_err(|error| damaged(KEY_FILE, error))?;
         authority.trusted.follow(dir);
         authority.dir = Some(dir.to_owned());
-        let public = dir.join(CERTIFICATE_FILE);
-        match key_files::read(&public)? {
+        let certificate_path = dir.join(CERTIFICATE_FILE);
+        match key_files::read(&certificate_path)? {
             Some(text) if text == authority.certificate_pem => {}
-            // The file is stale, because the process that wrote it raced with a key rotation.
+            // Overwrite the stale file. The process that wrote it raced with a key rotation.
             Some(_)
                 if authority
                     .trusted
@@ -270,14 +272,14 @@ impl Authority {
                     .is_some_and(|trust| !trust.successors.is_empty()) =>
             {
                 key_files::write_atomically(
-                    &public,
+                    &certificate_path,
                     &authority.certificate_pem,
                     WriteMode::Replace,
                 )?;
             }
             Some(_) => return Err(damaged(CERTIFICATE_FILE, PemError::OtherKey)),
             None => key_files::write_atomically(
-                &public,
+                &certificate_path,
                 &authority.certificate_pem,
                 WriteMode::KeepExisting,
             )?,
@@ -320,12 +322,12 @@ impl Authority {
         Authority::encode(federation, &key)
     }
 
-    /// Derives an authority from a secret. One secret always gives the same key, federation and
-    /// subject, which is what peers compare.
+    /// Derives an authority from a secret. The same secret always gives the same key, federation
+    /// and subject, which are the fields that peers compare.
     fn derive(secret: &[u8; SECRET_BYTES]) -> Result<String, IdentityError> {
-        let [federation, key] = ["federation", "key"].map(|what| {
+        let [federation, key] = ["federation", "key"].map(|purpose| {
             blake3::derive_key(
-                &format!("muster 2026 authority of a secret: {what}"),
+                &format!("muster 2026 authority of a secret: {purpose}"),
                 secret,
             )
         });
@@ -387,7 +389,7 @@ pub enum IdentityError {
          start with - or ."
     )]
     BadName { name: String },
-    /// An issued identity cannot be read back: the authority follows other rules.
+    /// A newly issued certificate failed this process's validation.
     #[error("the authority issued an invalid identity: {0}")]
     Unusable(PemError),
     /// A certificate could not be created.
@@ -396,7 +398,7 @@ pub enum IdentityError {
     /// The system provides no random numbers.
     #[error("cannot get random numbers from the operating system")]
     NoRandom,
-    /// This host has joined a federation, and its certificate does not allow what was asked for.
+    /// This host joined the federation with a role that does not allow the operation.
     #[error(
         "this host has joined as {as_whom}, and that role does not allow this command; ask the \
          owner of the federation for another invitation, or choose other keys with --keys"
@@ -414,7 +416,7 @@ pub enum IdentityError {
     /// No process that could answer or forward a certificate request is reachable.
     #[error("cannot ask for a certificate: {0}")]
     Unreachable(String),
-    /// The reply comes from a different authority than expected, such as the issuer of the
+    /// The reply came from an unexpected authority, for example not from the one that issued the
     /// invitation.
     #[error(
         "the host at that address belongs to another federation than the token; check the \
@@ -447,7 +449,7 @@ fn applicant_certificate(
     self_signed(key, peer::APPLICANT)
 }
 
-/// Makes a certificate that only states `uri`. No peer trusts it.
+/// Creates a self-signed certificate that only carries `uri`. No peer trusts it.
 fn self_signed(
     key: &PrivateKeyDer<'_>,
     uri: &str,
@@ -462,14 +464,14 @@ fn self_signed(
 }
 
 /// Returns the common parameters of a certificate for `subject`, valid from `CLOCK_SLACK` ago until
-/// `life` from now.
-fn certificate_params(subject: &str, life: Duration) -> CertificateParams {
-    let begin = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(crate::clock::wall_ms());
+/// `lifetime` from now.
+fn certificate_params(subject: &str, lifetime: Duration) -> CertificateParams {
+    let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(crate::clock::wall_ms());
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, subject);
-    params.not_before = begin - CLOCK_SLACK;
-    params.not_after = begin + life;
+    params.not_before = now - CLOCK_SLACK;
+    params.not_after = now + lifetime;
     params
 }
 
@@ -482,12 +484,12 @@ pub const SECRET_BYTES: usize = 32;
 const ED25519_PREFIX: &[u8] = &[
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
-/// Precedes the federation in the subject of the authority's certificate.
+/// The prefix before the federation's name in the authority certificate's subject.
 const SUBJECT_PREFIX: &str = "muster ";
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// The tolerated clock skew. A day is enough wherever clocks have been set at all.
+/// The tolerated clock skew. One day is enough for any host whose clock has been set at all.
 const CLOCK_SLACK: Duration = Duration::from_millis(CLOCK_SLACK_MS);
-/// Longer than a research project, so that a federation never has to change its authority.
+/// Lifetime of the authority's certificate, long enough that a federation never has to replace it.
 const AUTHORITY_LIFE: Duration = Duration::from_secs(DAY.as_secs() * 365 * 40);
 /// The lifetime of certificates that are never renewed, because their authority only lives as long
 /// as the process.

@@ -21,12 +21,13 @@ pub(crate) use joined_host::account_dir;
 pub use joined_host::{JoinedHost, KnownReplicas, confirm_role, join_host, joined_by};
 pub use renewal::{keep_renewed, recover};
 
-/// The keys of a user on this host.
+/// The contents of a key directory.
 #[derive(Debug)]
 pub enum Keys {
-    /// An authority, which issues certificates itself.
+    /// This host holds the federation's authority, and issues certificates itself.
     Authority(Box<Authority>),
-    /// A joined host, which uses its own certificate to request certificates for its processes.
+    /// This host joined by invitation, and uses its own certificate to request certificates for its
+    /// processes.
     Joined(JoinedHost),
 }
 
@@ -51,7 +52,8 @@ impl Keys {
         }
     }
 
-    /// The name under which the user of these keys submits tasks, if that is allowed.
+    /// Returns the name under which this user submits tasks, or `None` if the role does not allow
+    /// submitting.
     pub fn person(&self) -> Option<&str> {
         match self {
             Keys::Authority(_) => Some(OWNER),
@@ -64,27 +66,27 @@ impl Keys {
     ///
     /// # Errors
     /// Fails if the name is invalid, no process answers, or the authority refuses the request.
-    pub fn issue(&self, who: &Peer, parents: &[SocketAddr]) -> Result<Credentials, IdentityError> {
+    pub fn issue(&self, identity: &Peer, parents: &[SocketAddr]) -> Result<Credentials, IdentityError> {
         match self {
-            Keys::Authority(authority) => authority.issue(who),
-            Keys::Joined(joined) => block_on(joined.role_for(who).derive(who, parents))?,
+            Keys::Authority(authority) => authority.issue(identity),
+            Keys::Joined(joined) => block_on(joined.role_for(identity).derive(identity, parents))?,
         }
     }
 
     /// Returns credentials for a worker that may wait in a batch queue for a long time. The
-    /// certificate is valid for `life`, or for three weeks on a joined host; the worker renews it.
+    /// certificate is valid for `lifetime`, or for three weeks on a joined host; the worker renews it.
     ///
     /// # Errors
     /// Returns the same errors as [`Keys::issue`].
     pub fn issue_for(
         &self,
-        who: &Peer,
-        life: Duration,
+        identity: &Peer,
+        lifetime: Duration,
         parents: &[SocketAddr],
     ) -> Result<Credentials, IdentityError> {
         match self {
-            Keys::Authority(authority) => authority.issue_for(who, life),
-            Keys::Joined(_) => self.issue(who, parents),
+            Keys::Authority(authority) => authority.issue_for(identity, lifetime),
+            Keys::Joined(_) => self.issue(identity, parents),
         }
     }
 
@@ -121,17 +123,17 @@ impl Keys {
     }
 }
 
-/// Runs a request to completion. The caller may be inside an async runtime, whose thread must not
-/// run a second runtime.
+/// Runs `request` to completion on a new thread. A separate thread is needed because the caller may
+/// already be inside an async runtime.
 ///
 /// # Errors
-/// Fails if the system provides no thread or runtime.
+/// Fails if the thread or the runtime cannot be created.
 pub fn block_on<T: Send>(request: impl Future<Output = T> + Send) -> Result<T, IdentityError> {
     thread::scope(|scope| {
         let run = || Ok(Runtime::new()?.block_on(request));
-        let asked = thread::Builder::new().spawn_scoped(scope, run)?;
-        let failed = std::io::Error::other("a request for a certificate has failed");
-        asked.join().unwrap_or(Err(failed))
+        let handle = thread::Builder::new().spawn_scoped(scope, run)?;
+        let panic_error = std::io::Error::other("a request for a certificate has failed");
+        handle.join().unwrap_or(Err(panic_error))
     })
     .map_err(|error: std::io::Error| IdentityError::Unreachable(limits::describe(&error)))
 }

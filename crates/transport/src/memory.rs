@@ -1,26 +1,27 @@
-//! Settings of the C library's allocator.
+//! Tunes glibc's allocator. These functions do nothing with other C libraries.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// Whether Muster controls the allocator's settings. A library must not change the allocator of its
-/// host program.
+/// Whether this process has opted in to tuning. It stays false when Muster is used as a library,
+/// which must not change its host program's allocator.
 static IS_TUNED: AtomicBool = AtomicBool::new(false);
 
-/// Limits the allocator to `most` arenas. Call this before threads start.
+/// Limits the allocator to `max_arenas` arenas. Call this before threads start.
 ///
-/// By default there are up to eight arenas for each core, and each maps 64 MiB. Under a limit on the
-/// address space, such as `ulimit -v` or Grid Engine's `h_vmem`, all threads share one arena.
+/// By default there are up to eight arenas per core, and each maps 64 MiB. If the address space is
+/// limited, for example by `ulimit -v` or Grid Engine's `h_vmem`, this function therefore allows
+/// only one arena.
 #[cfg_attr(
     not(all(target_os = "linux", target_env = "gnu")),
     allow(unused_variables, reason = "only glibc has arenas")
 )]
-pub fn limit_arenas(most: i32) {
+pub fn limit_arenas(max_arenas: i32) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     set_parameter(
         libc::M_ARENA_MAX,
         match rustix::process::getrlimit(rustix::process::Resource::As).current {
             Some(_) => 1,
-            None => most,
+            None => max_arenas,
         },
     );
 }

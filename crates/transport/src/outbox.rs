@@ -20,7 +20,7 @@ pub struct LinkOutbox {
     state: Mutex<State>,
     wake: Notify,
     closing: watch::Sender<Option<CloseCode>>,
-    /// The version of the protocol that the peer understands.
+    /// The negotiated protocol version.
     version: u16,
 }
 
@@ -31,12 +31,11 @@ struct State {
     in_flight: usize,
 }
 
-/// The queue of the link is full: its peer reads too slowly.
+/// The link's queue is full because its peer reads too slowly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overflow;
 
 impl LinkOutbox {
-    /// The version of the protocol that the peer understands.
     pub fn version(&self) -> u16 {
         self.version
     }
@@ -51,12 +50,13 @@ impl LinkOutbox {
         }
     }
 
-    /// Encodes `frame` for the peer.
+    /// Encodes `frame` in the link's protocol version.
     pub fn encode(&self, frame: &Frame, bytes: &mut Vec<u8>) {
         frame.encode_for(self.version, bytes);
     }
 
-    /// Appends `frame`. [`LinkOutbox::flush`] wakes the writer, once for many frames.
+    /// Queues `frame` without waking the writer. Call [`LinkOutbox::flush`] after a batch of
+    /// frames.
     pub fn push(&self, frame: &Frame) -> Result<(), Overflow> {
         self.append(|waiting| self.encode(frame, waiting))
     }
@@ -79,8 +79,9 @@ impl LinkOutbox {
         self.flush();
     }
 
-    /// Waits for the end of a link whose peer has ended its stream. Such a peer usually closes the
-    /// link itself. Otherwise the writer closes it, after the peer has received the queued frames.
+    /// Waits for the link to close after the peer has finished its stream. The peer usually closes
+    /// the link itself. Otherwise the writer closes it once the peer has received the queued
+    /// frames.
     pub async fn close_after_peer(&self, link: &Link) -> CloseReason {
         if timeout(PEER_CLOSE_TIMEOUT, link.closed()).await.is_err() {
             self.close(CloseCode::Done);
@@ -116,7 +117,8 @@ impl LinkOutbox {
     fn next_step(&self, bytes: &mut Vec<u8>) -> WriterStep {
         bytes.clear();
         bytes.shrink_to(BUFFER_BYTES_KEPT);
-        // Read first, so that all frames from before the close are taken below.
+        // Read the close flag before taking the queue, so that no frame queued before the close is
+        // missed.
         let closing = *self.closing.borrow();
         self.with(|state| {
             mem::swap(&mut state.waiting, bytes);
@@ -130,7 +132,7 @@ impl LinkOutbox {
     }
 
     fn with<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        // A panic cannot leave the state half changed, so a poisoned lock is still consistent.
+        // Ignore poisoning, because a panic cannot leave the state half updated.
         change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -158,7 +160,7 @@ pub async fn run_writer(outbox: &LinkOutbox, stream: SendStream, link: Link) {
         outbox.wait_for_close().await
     };
     tokio::select! {
-        // A second close would replace the peer's reason.
+        // Do not close the link twice, which would overwrite the peer's close reason.
         code = flushed => if !link.is_closed() {
             link.close(code);
         },
@@ -172,7 +174,8 @@ async fn write_frames(outbox: &LinkOutbox, mut stream: SendStream, link: &Link) 
     loop {
         match outbox.next_step(&mut bytes) {
             WriterStep::Send => {
-                // Send a new trust list before any frames that were queued after it arrived.
+                // If the list of trusted and revoked keys has changed, send it ahead of the frames,
+                // which may have been queued after the change.
                 if trust_changes.has_changed().unwrap_or(false) {
                     trust_changes.mark_unchanged();
                     bytes.splice(
@@ -204,13 +207,13 @@ async fn write_frames(outbox: &LinkOutbox, mut stream: SendStream, link: &Link) 
     }
 }
 
-/// How long a closing link waits for a peer that receives nothing. File transfers have the same
+/// How long a closing link waits for a peer that has stopped receiving. File transfers use the same
 /// timeout.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Replaces `STALL_TIMEOUT` in a process that is about to exit, because a user or a batch system is
-/// waiting.
+/// A shorter `STALL_TIMEOUT` for a process that is exiting, because a user or batch system is
+/// waiting for it.
 pub const EXIT_STALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a peer that has ended its stream gets to close the link with its own code.
 const PEER_CLOSE_TIMEOUT: Duration = Duration::from_millis(600);
-/// Memory that an idle link keeps for its next frames.
+/// Buffer capacity that an idle link keeps for its next frames.
 const BUFFER_BYTES_KEPT: usize = 16 << 10;

@@ -1,8 +1,8 @@
-//! Reaches the daemons of a federation by name, through an ssh tunnel.
+//! Connects to a federation's daemons through an SSH tunnel, addressing them by name.
 //!
-//! A key directory with the file `route.json` belongs to a site or person behind a tunnel. Its
-//! processes connect to the tunnel's entrance on a loopback port, and ask for a [`Destination`] in
-//! one line of JSON. After the reply, the connection leads to that daemon.
+//! A site or person uses a tunnel if their key directory contains `route.json`. Their processes
+//! connect to the tunnel's loopback port, and request a [`Destination`] with one line of JSON.
+//! After the reply, the connection is forwarded to that daemon.
 //!
 //! Other code identifies peers by socket addresses. Each destination therefore gets a placeholder
 //! address from a reserved range. It is valid only in this process, and no packet is sent to it.
@@ -35,7 +35,7 @@ pub enum Destination {
     Replica(Peer),
     /// Any daemon that answers or forwards certificate requests.
     Authority,
-    /// The daemon at this position of [`RouteLogin::invitation`].
+    /// The daemon at this index in [`RouteLogin::invitation`].
     Invited(usize),
 }
 
@@ -50,7 +50,7 @@ pub enum RouteRequest {
     Ping,
 }
 
-/// The names of the projects if they were requested, or the reason for a failure.
+/// The reply to a `RouteRequest`: the project names if they were requested, or an error message.
 pub type RouteReply = Result<Vec<String>, String>;
 
 /// The contents of `route.json`.
@@ -58,7 +58,7 @@ pub type RouteReply = Result<Vec<String>, String>;
 pub struct RouteSettings {
     /// The projects that a foreman serves even without a catalog.
     pub projects: Vec<String>,
-    /// How a person opens the tunnel. A site has no login, because the first host opens its tunnel.
+    /// How a person opens the tunnel. `None` for a site, whose tunnel is opened from the other end.
     pub login: Option<RouteLogin>,
 }
 
@@ -67,13 +67,13 @@ pub struct RouteSettings {
 pub struct RouteLogin {
     /// The ssh destination.
     pub host: String,
-    /// The `muster` executable, for libraries that cannot find one.
+    /// Path of the `muster` executable, for client libraries that cannot locate it themselves.
     pub program: PathBuf,
     /// The addresses of an invitation that is being redeemed. Empty after the join.
     pub invitation: Vec<String>,
 }
 
-/// The tunnel of a key directory.
+/// The SSH tunnel configured in a key directory.
 #[derive(Clone, Debug)]
 pub struct SshRoute {
     keys: PathBuf,
@@ -81,7 +81,8 @@ pub struct SshRoute {
 }
 
 impl SshRoute {
-    /// Returns the route that this process has to use with the keys in `dir`, if there is one.
+    /// Returns the tunnel configured in the key directory `dir`, unless there is none or this
+    /// process uses a `Relay`.
     pub fn of(dir: &Path) -> Option<SshRoute> {
         if RELAY.get().is_some() {
             return None;
@@ -104,19 +105,19 @@ impl SshRoute {
 
     /// Returns the placeholder address of a destination.
     pub fn address(&self, destination: Destination) -> SocketAddr {
-        let (mut known, entry) = (
+        let (mut table, entry) = (
             placeholders(),
             Placeholder {
                 keys: self.keys.clone(),
                 destination,
             },
         );
-        let index = known
+        let index = table
             .iter()
             .position(|other| *other == entry)
             .unwrap_or_else(|| {
-                known.push(entry);
-                known.len() - 1
+                table.push(entry);
+                table.len() - 1
             });
         address_at(index)
     }
@@ -127,10 +128,11 @@ impl SshRoute {
         describe(self.address(destination))
     }
 
-    /// Puts a destination before the direct addresses of its daemon, which remain as a fallback.
+    /// Inserts the tunnel name for `destination` at the front of `addresses`. The direct addresses
+    /// remain as a fallback.
     pub fn prepend(&self, destination: Destination, addresses: &mut Vec<String>) {
         let text = self.text(destination);
-        // A loopback address refers to the other end of the tunnel.
+        // Drop loopback addresses, which are only valid at the other end of the tunnel.
         addresses.retain(|other| {
             *other != text
                 && !other
@@ -140,7 +142,7 @@ impl SshRoute {
         addresses.insert(0, text);
     }
 
-    /// Sends a request that needs no connection to a daemon.
+    /// Sends a request that the tunnel answers itself, such as `Projects` or `Ping`.
     ///
     /// # Errors
     /// Fails if the tunnel is down.
@@ -168,7 +170,7 @@ pub fn port_file(keys: &Path) -> PathBuf {
     ))
 }
 
-/// Returns the placeholder address for a text from [`SshRoute::text`].
+/// Returns the placeholder address for a name returned by [`SshRoute::text`].
 pub fn resolve(text: &str) -> Option<SocketAddr> {
     placeholders()
         .iter()
@@ -176,7 +178,7 @@ pub fn resolve(text: &str) -> Option<SocketAddr> {
         .map(address_at)
 }
 
-/// Returns the destination of a placeholder address, or else the address itself, for messages.
+/// Formats an address for messages, showing a placeholder as its destination.
 pub fn describe(address: SocketAddr) -> String {
     placeholder_at(address).map_or_else(|| address.to_string(), |entry| entry.to_string())
 }
@@ -186,11 +188,11 @@ pub fn is_tunnelled(address: SocketAddr) -> bool {
     RELAY.get().is_some() || placeholder_at(address).is_some()
 }
 
-/// Opens a TCP connection from another host.
+/// A function that opens a TCP connection by way of another host.
 pub type Relay = fn(SocketAddr) -> BoxFuture<'static, io::Result<TcpStream>>;
 
-/// Makes this process open all its connections through a relay. The process that keeps a person's
-/// tunnel resolves destinations in this way.
+/// Routes all of this process's connections through `relay`. Used by the process that maintains a
+/// person's tunnel, to look up destinations.
 pub fn set_relay(relay: Relay) {
     RELAY.get_or_init(|| relay);
 }
@@ -225,7 +227,7 @@ pub async fn write_line(
     stream.flush().await
 }
 
-/// Reads one line of JSON, and no byte beyond it.
+/// Reads one line of JSON without consuming any bytes after it.
 ///
 /// # Errors
 /// Fails if the line is malformed, longer than 256 KiB, or not complete within ten seconds.
@@ -269,7 +271,8 @@ struct Placeholder {
 
 impl fmt::Display for Placeholder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A program may use several key directories, each with its own tunnel.
+        // Include a hash of the key directory, because a program may use several, each with its own
+        // tunnel.
         write!(
             f,
             "ssh-tunnel-{:.6}/",
@@ -309,7 +312,8 @@ fn placeholders() -> MutexGuard<'static, Vec<Placeholder>> {
 
 static RELAY: OnceLock<Relay> = OnceLock::new();
 
-/// RFC 1112 reserves 240.0.0.0/4, and no daemon listens on port 1.
+/// The first placeholder address. It cannot clash with a real peer, because RFC 1112 reserves
+/// 240.0.0.0/4 and no daemon listens on port 1.
 const FIRST_PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 1);
 const PLACEHOLDER_PORT: u16 = 1;
 const LINE_BYTES_MAX: usize = 256 << 10;

@@ -34,7 +34,8 @@ pub use thread_pool::{BlockingTask, DropOn, JobPanicked, ThreadPool};
 pub struct Runtime {
     tokio: tokio::runtime::Runtime,
     context: LoopContext,
-    /// Declared last, because a job may wait until an async task is dropped.
+    /// Declared last so that it is dropped last, because a blocking job may not finish until an
+    /// async task is dropped.
     jobs: AwaitedJobs,
 }
 
@@ -52,7 +53,7 @@ struct AwaitedJobs(Option<LoopContext>);
 struct ContextGuard(Option<LoopContext>);
 
 impl Runtime {
-    /// Creates the runtime of a command.
+    /// Creates a runtime for a command-line tool.
     ///
     /// # Errors
     /// Fails if the process has no free descriptors.
@@ -71,7 +72,7 @@ impl Runtime {
         })
     }
 
-    /// Creates the runtime of a daemon, which also leaves its key files and its log to other threads.
+    /// Creates a runtime for a daemon, whose key file and log IO also happens on other threads.
     ///
     /// # Errors
     /// Fails if the process has no free descriptors.
@@ -88,12 +89,12 @@ impl Runtime {
         self.tokio.block_on(future)
     }
 
-    /// Returns the handle with which other threads start async tasks here.
+    /// Returns a handle with which other threads can spawn tasks on this runtime.
     pub fn handle(&self) -> &Handle {
         self.tokio.handle()
     }
 
-    /// Ends the runtime without waiting for its jobs, which may be reading a terminal.
+    /// Shuts down without waiting for blocking jobs, which may be stuck reading a terminal.
     pub fn shutdown_background(mut self) {
         self.jobs.0 = None;
         self.tokio.shutdown_background();
@@ -138,20 +139,21 @@ pub async fn next_tick() {
     sleep_until(round_up(Instant::now() + Duration::from_millis(1), TICK_MS)).await;
 }
 
-/// Returns the time of the next even tick, for work that is due every eight seconds.
+/// Returns the time of the next even-numbered tick, for work that runs every eight seconds.
 pub fn next_slow_tick() -> Instant {
     round_up(Instant::now() + Duration::from_millis(1), 2 * TICK_MS)
 }
 
 /// Rounds a deadline up to a multiple of `step_ms` since the start of the runtime.
 ///
-/// Tokio's timer wheel has slots of 64 ms and of 4 096 ms, and wakes at the start of a timer's slot.
-/// A deadline at that very moment therefore costs one wake-up instead of two or three.
+/// Tokio's timer wheel has slots of 64 ms and 4,096 ms, and wakes at the start of a timer's slot. A
+/// deadline aligned with a slot therefore costs one wake-up instead of two or three.
 pub(crate) fn round_up(deadline: Instant, step_ms: u64) -> Instant {
     let Some(started) = CURRENT.with_borrow(|current| Some(current.as_ref()?.started)) else {
         return deadline + Duration::from_millis(step_ms);
     };
-    // Tokio has started its clock slightly earlier, and rounds up to whole milliseconds.
+    // Shift the origin back, because tokio started its clock slightly earlier and rounds up to
+    // whole milliseconds.
     let origin = started - Duration::from_micros(900);
     let elapsed_ms = (deadline - origin).as_millis() as u64 + 1;
     origin + Duration::from_millis(elapsed_ms.next_multiple_of(step_ms))
@@ -159,8 +161,8 @@ pub(crate) fn round_up(deadline: Instant, step_ms: u64) -> Instant {
 
 fn current_pool() -> ThreadPool {
     static OF_OTHER_THREADS: PerProcess<ThreadPool> = PerProcess::new(general_pool);
-    let own = CURRENT.with_borrow(|current| Some(current.as_ref()?.pool.clone()));
-    own.unwrap_or_else(|| OF_OTHER_THREADS.with(|pool| pool.clone()))
+    let runtime_pool = CURRENT.with_borrow(|current| Some(current.as_ref()?.pool.clone()));
+    runtime_pool.unwrap_or_else(|| OF_OTHER_THREADS.with(|pool| pool.clone()))
 }
 
 fn general_pool() -> ThreadPool {
@@ -179,7 +181,8 @@ pub(crate) fn is_daemon_loop() -> bool {
         .unwrap_or(false)
 }
 
-/// A global value that is created again after a fork, because the child has none of its threads.
+/// A global value that is recreated after a fork, because the child does not inherit the threads
+/// that the value owns.
 pub(crate) struct PerProcess<T> {
     create: fn() -> T,
     value: Mutex<Option<(u32, T)>>,
@@ -193,10 +196,10 @@ impl<T> PerProcess<T> {
         }
     }
 
-    pub(crate) fn with<R>(&self, act: impl FnOnce(&mut T) -> R) -> R {
+    pub(crate) fn with<R>(&self, access: impl FnOnce(&mut T) -> R) -> R {
         let (process, mut value) = (std::process::id(), lock(&self.value));
         std::mem::forget(value.take_if(|(owner, _)| *owner != process));
-        act(&mut value.get_or_insert_with(|| (process, (self.create)())).1)
+        access(&mut value.get_or_insert_with(|| (process, (self.create)())).1)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The only place that spawns asynchronous tasks.
+//! Scoped async tasks. All other code spawns its tasks through this module.
 //!
 //! A task belongs to a [`Tasks`] value, which aborts it when dropped, so no task outlives its
 //! owner. A task that panics is logged as an ERROR with its name.
@@ -18,14 +18,13 @@ use tokio::task::{AbortHandle, JoinSet};
 /// awaits it. A boxed future is compiled once, at the price of one allocation for each call.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Tasks that live no longer than this value.
+/// A set of async tasks that are aborted when it is dropped.
 #[derive(Debug, Default)]
 pub struct Tasks {
     running: JoinSet<()>,
 }
 
 impl Tasks {
-    /// Creates an empty set of tasks.
     pub fn new() -> Tasks {
         Tasks::default()
     }
@@ -33,10 +32,10 @@ impl Tasks {
     /// Starts `task` on the current runtime. `name` identifies it in the log if it panics. The handle can abort it
     /// early.
     ///
-    /// Amortised O(1): finished tasks are released first.
+    /// Also releases finished tasks, in amortised constant time.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn spawn(
         &mut self,
         name: &'static str,
@@ -69,7 +68,7 @@ impl Tasks {
         self.running.spawn_on(logged, runtime)
     }
 
-    /// Waits until every task has ended by itself.
+    /// Waits until all tasks have finished.
     pub async fn join(&mut self) {
         while self.running.join_next().await.is_some() {}
     }

@@ -1,4 +1,5 @@
-//! Accepts TCP connections: tunnels from networks that block UDP, and streams for large files.
+//! Accepts TCP connections. Each is either a tunnel, which carries QUIC packets from a network that
+//! blocks UDP, or a stream for a large file.
 
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::net::SocketAddr;
@@ -45,7 +46,7 @@ pub(super) struct AcceptTunnels {
     stop: watch::Receiver<Option<CloseCode>>,
 }
 
-/// The pause after `accept` fails, for example with too many open files.
+/// Delay after a failed `accept`, for example because too many files are open.
 const ERROR_WAIT: Duration = Duration::from_millis(200);
 
 impl AcceptTunnels {
@@ -119,7 +120,7 @@ struct Tunnel {
 impl Tunnel {
     /// Accepts the link inside the tunnel, and waits until the link closes.
     async fn serve(mut self, stream: TcpStream, permit: OwnedSemaphorePermit) {
-        let secured = async {
+        let tls_handshake = async {
             let mut stream = self.acceptor.accept(tls::prepare_socket(stream)).await?;
             if stream.get_ref().1.alpn_protocol() == Some(tcp_streams::ALPN) {
                 return tcp_streams::deliver(stream.into()).await.map(|()| None);
@@ -128,11 +129,12 @@ impl Tunnel {
             stream.flush().await?;
             Ok(Some(stream))
         };
-        let secured = timeout(HANDSHAKE_TIMEOUT, secured).await;
-        let stream = match secured {
+        let tls_handshake = timeout(HANDSHAKE_TIMEOUT, tls_handshake).await;
+        let stream = match tls_handshake {
             Ok(Ok(Some(stream))) => stream,
             Ok(Ok(None)) => return,
-            // The peer only probed the port, or has meanwhile received an answer over UDP.
+            // Do not log these errors: the peer only probed the port, or has since been answered
+            // over UDP.
             Ok(Err(error))
                 if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) =>
             {
@@ -150,11 +152,11 @@ impl Tunnel {
         let Some(incoming) = incoming.ok().flatten() else {
             return;
         };
-        let arrived = self.context.handshake(incoming, Carrier::Tcp).await;
+        let accepted = self.context.handshake(incoming, Carrier::Tcp).await;
         endpoint.set_server_config(None);
         drop(permit);
-        match arrived {
-            // If the listener is gone, the link closes as it is dropped.
+        match accepted {
+            // If the listener is gone, the send fails and dropping the link closes it.
             Some(Arrived::Link(link)) => drop(self.context.links.send(link).await),
             Some(Arrived::Applicant(connection)) => self.context.answer(connection).await,
             None => return,
@@ -162,7 +164,8 @@ impl Tunnel {
         tokio::select! {
             () = endpoint.wait_idle() => {}
             code = stopped(&mut self.stop) => {
-                // A listener that is dropped leaves its links open.
+                // Close the link only on an explicit shutdown. Dropping the listener leaves links
+                // open.
                 if let Some(code) = code {
                     endpoint.close(VarInt::from_u32(code as u32), b"");
                     endpoint.wait_idle().await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use muster_proto::{Span, Time};
 
-/// Peers that wait for the first answer.
+/// Peers whose first packet has not been answered yet.
 #[derive(Debug)]
 pub(super) struct Arrivals<P> {
     /// Peers with their arrival times, oldest first.
@@ -26,13 +26,11 @@ impl<P> Arrivals<P> {
         self.waiting.is_empty()
     }
 
-    /// Returns whether the backlog is long enough that peers get no answer because this process is
-    /// overloaded.
+    /// Returns whether the backlog is so long that this process counts as overloaded.
     pub(super) fn is_crowded(&self) -> bool {
         self.waiting.len() > BACKLOG_MIN
     }
 
-    /// Adds a peer that has arrived now.
     pub(super) fn push(&mut self, now: Time, peer: P) {
         self.waiting.push((now, peer));
     }
@@ -42,7 +40,8 @@ impl<P> Arrivals<P> {
         self.waiting.pop().map(|(_, peer)| peer)
     }
 
-    /// Removes the peers that have waited too long. They have given up, or will send their first packet again.
+    /// Removes the peers that have waited too long. They have either given up or will resend their
+    /// first packet.
     pub(super) fn remove_stale(&mut self, now: Time) -> impl Iterator<Item = P> {
         let is_stale = |(since, _): &(Time, P)| now.since(*since) > WAIT_MAX;
         let stale = self.waiting.partition_point(is_stale);
@@ -50,9 +49,10 @@ impl<P> Arrivals<P> {
     }
 }
 
-/// About a tenth of a second of handshakes.
+/// Backlog above which the process is overloaded: about a tenth of a second's worth of handshakes.
 const BACKLOG_MIN: usize = 32;
-/// A little less than the time after which a daemon dials again.
+/// How long a peer stays queued. This is a little less than `ANSWER_TIMEOUT`, after which it
+/// redials.
 const WAIT_MAX: Span = Span::millis(1_500);
 
 /// How long a daemon waits for an answer before it dials again: enough for the first packet and

@@ -1,4 +1,4 @@
-//! Sends requests for certificates: one request and one reply on a connection of its own.
+//! The client side of certificate requests. Each request uses its own connection.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,8 +18,8 @@ use super::{CloseReason, Link, LinkKind};
 use crate::identity::Credentials;
 use crate::tasks::Tasks;
 
-/// Sends a request to the processes at `addresses`, and returns the first reply that comes from an
-/// authority or has credentials. A process that is slow to answer does not hold up the next.
+/// Sends `request` to each of `addresses` at short intervals, without waiting for slow peers.
+/// Returns the first reply other than `NoAuthority`, or `NoAuthority` if that is the only reply.
 ///
 /// # Errors
 /// Fails if no process answers.
@@ -28,37 +28,37 @@ pub(crate) async fn ask_any(
     credentials: &Credentials,
     request: &CertificateRequest,
 ) -> Result<CertificateReply, String> {
-    let mut waiting: Vec<SocketAddr> = Vec::new();
+    let mut untried: Vec<SocketAddr> = Vec::new();
     for address in addresses {
-        waiting.extend((!waiting.contains(address)).then_some(*address));
+        untried.extend((!untried.contains(address)).then_some(*address));
     }
-    let (sender, mut replies) = mpsc::channel(waiting.len().max(1));
-    let (mut waiting, mut asked) = (waiting.into_iter(), Tasks::new());
-    let (mut last, mut open) = (Err("no address is known".to_owned()), 0);
+    let (sender, mut replies) = mpsc::channel(untried.len().max(1));
+    let (mut untried, mut requests) = (untried.into_iter(), Tasks::new());
+    let (mut fallback, mut in_flight) = (Err("no address is known".to_owned()), 0);
     loop {
-        if let Some(address) = waiting.next() {
+        if let Some(address) = untried.next() {
             let (credentials, bytes, sender) =
                 (credentials.clone(), request.encode(), sender.clone());
-            asked.spawn("certificate request", async move {
+            requests.spawn("certificate request", async move {
                 sender
                     .send(ask(address, &credentials, &bytes).await)
                     .await
                     .ok();
             });
-            open += 1;
-        } else if open == 0 {
-            return last;
+            in_flight += 1;
+        } else if in_flight == 0 {
+            return fallback;
         }
         let Ok(Some(reply)) = timeout(NEXT_ADDRESS_AFTER, replies.recv()).await else {
             continue;
         };
-        open -= 1;
+        in_flight -= 1;
         match reply {
             Ok(reply @ CertificateReply::Refused(CertificateRefusal::NoAuthority)) => {
-                last = Ok(reply)
+                fallback = Ok(reply)
             }
             Ok(reply) => return Ok(reply),
-            Err(error) => last = last.map_err(|_| error.to_string()),
+            Err(error) => fallback = fallback.map_err(|_| error.to_string()),
         }
     }
 }
@@ -82,12 +82,12 @@ async fn ask(
     reply.ok_or(DialError::Handshake { address, reason })
 }
 
-/// Opens a connection for certificates.
+/// Opens a connection for certificate requests.
 pub(crate) async fn connect(
     address: SocketAddr,
     credentials: &Credentials,
 ) -> Result<Link, DialError> {
-    let patience = Patience {
+    let timeouts = Patience {
         answer: ANSWER_TIMEOUT,
         before_tcp: Some(TCP_DELAY),
     };
@@ -97,33 +97,33 @@ pub(crate) async fn connect(
         credentials,
         LinkKind::Certificates,
         &expected,
-        patience,
+        timeouts,
     )
     .await
 }
 
 /// Sends a message on a new stream, and returns the reply.
 pub(super) async fn exchange(link: &Link, message: &[u8]) -> Option<Vec<u8>> {
-    let exchanged = async {
-        let (mut sending, mut receiving) = link.open().await.ok()?;
-        write(&mut sending, message).await?;
-        read(&mut receiving, CERTIFICATE_MESSAGE_BYTES_MAX).await
+    let round_trip = async {
+        let (mut send_stream, mut recv_stream) = link.open().await.ok()?;
+        write(&mut send_stream, message).await?;
+        read(&mut recv_stream, CERTIFICATE_MESSAGE_BYTES_MAX).await
     };
-    timeout(ASK_TIMEOUT, exchanged).await.ok().flatten()
+    timeout(ASK_TIMEOUT, round_trip).await.ok().flatten()
 }
 
-pub(super) async fn write(sending: &mut SendStream, bytes: &[u8]) -> Option<()> {
-    sending.write_all(bytes).await.ok()?;
-    sending.finish().ok()
+pub(super) async fn write(send_stream: &mut SendStream, bytes: &[u8]) -> Option<()> {
+    send_stream.write_all(bytes).await.ok()?;
+    send_stream.finish().ok()
 }
 
-pub(super) async fn read(receiving: &mut RecvStream, bytes_max: usize) -> Option<Vec<u8>> {
-    receiving.read_to_end(bytes_max).await.ok()
+pub(super) async fn read(recv_stream: &mut RecvStream, bytes_max: usize) -> Option<Vec<u8>> {
+    recv_stream.read_to_end(bytes_max).await.ok()
 }
 
 /// The timeout for one request and its reply.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(8);
-/// The time in which a process must answer the first packet.
+/// Time limit for a peer to answer the first packet.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
-/// The time after which the next process is asked as well.
+/// How long to wait for a reply before also trying the next address.
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);

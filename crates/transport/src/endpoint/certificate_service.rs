@@ -2,7 +2,8 @@
 //!
 //! Every listening process accepts these requests, including from hosts that have no certificate
 //! yet. A process that can read the authority's key answers the request; any other process forwards
-//! it to its parents.
+//! it to its parents. If the authority is unreachable, a foreman can give a worker shared
+//! credentials, which it keeps for its site's workers.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -31,7 +32,7 @@ pub(super) struct CertificateService {
     /// Limits concurrent requests. The queue is FIFO, so a peer gains nothing by repeating a
     /// request.
     turns: Semaphore,
-    /// Limits how many trust lists are received concurrently.
+    /// Limits how many lists of trusted keys are received concurrently.
     lists: Semaphore,
     threads: ThreadPool,
     clock: Clock,
@@ -77,7 +78,8 @@ impl CertificateService {
                 .map_or(CloseCode::Protocol, |()| CloseCode::Done),
             Err(_) => CloseCode::Full,
         };
-        // A peer that closed the connection itself was only probing for reachability.
+        // Do not log a peer that closed the connection itself, because it was only probing for
+        // reachability.
         if code == CloseCode::Protocol && connection.close_reason().is_none() {
             log_refusal(
                 connection.remote_address().ip(),
@@ -89,19 +91,19 @@ impl CertificateService {
 
     async fn answer_message(&self, connection: &Connection) -> Option<()> {
         let received = async {
-            let (sending, mut receiving) = connection.accept_bi().await.ok()?;
-            Some((sending, read(&mut receiving, REQUEST_BYTES_MAX).await?))
+            let (send_stream, mut recv_stream) = connection.accept_bi().await.ok()?;
+            Some((send_stream, read(&mut recv_stream, REQUEST_BYTES_MAX).await?))
         };
-        let (mut sending, bytes) = timeout(TRANSFER_TIMEOUT, received).await.ok()??;
+        let (mut send_stream, bytes) = timeout(TRANSFER_TIMEOUT, received).await.ok()??;
         if let Some(query) = TrustQuery::decode(&bytes) {
-            let answered =
-                trust_exchange::answer(connection, sending, &self.credentials, query, &self.lists);
+            let response =
+                trust_exchange::answer(connection, send_stream, &self.credentials, query, &self.lists);
             let mut changes = self.credentials.trusted().changes();
-            let Ok(Some(hold)) = timeout(TRANSFER_TIMEOUT, answered).await else {
+            let Ok(Some(hold)) = timeout(TRANSFER_TIMEOUT, response).await else {
                 return Some(());
             };
-            // Closing the connection tells the peer to ask again, so first allow time to deliver
-            // the reply.
+            // This is a long poll: closing the connection tells the peer to ask again. Allow time
+            // to deliver the reply, then stay open until the list changes or `hold` expires.
             if timeout(REFUSAL_TIMEOUT, connection.closed()).await.is_err() {
                 tokio::select! {
                     _ = connection.closed() => {}
@@ -113,9 +115,9 @@ impl CertificateService {
         let reply = self
             .answer(connection, CertificateRequest::decode(&bytes)?)
             .await;
-        let replied = async {
-            write(&mut sending, &reply.encode()).await?;
-            sending.stopped().await.ok()
+        let send_reply = async {
+            write(&mut send_stream, &reply.encode()).await?;
+            send_stream.stopped().await.ok()
         };
         let is_refused = matches!(reply, CertificateReply::Refused(_));
         timeout(
@@ -124,7 +126,7 @@ impl CertificateService {
             } else {
                 TRANSFER_TIMEOUT
             },
-            replied,
+            send_reply,
         )
         .await
         .ok();
@@ -136,13 +138,13 @@ impl CertificateService {
         connection: &Connection,
         request: CertificateRequest,
     ) -> CertificateReply {
-        let own = &self.credentials;
+        let credentials = &self.credentials;
         if let Some(reply) = self.redeem_token(connection, &request).await {
             return reply;
         }
         let shared = chain_of(connection)
             .first()
-            .and_then(|shown| requests::shared_for(own, &request, shown));
+            .and_then(|peer_certificate| requests::shared_for(credentials, &request, peer_certificate));
         let is_unreachable =
             self.with_relayed(|relayed| self.clock.now() < relayed.unreachable_until);
         let limit = match shared {
@@ -156,9 +158,9 @@ impl CertificateService {
             .ok()
             .flatten();
         if let Some(CertificateReply::Refused(refusal)) = &reply
-            && let Some(who) = requests::member_of(own.trusted(), own.federation(), &signer)
+            && let Some(member) = requests::member_of(credentials.trusted(), credentials.federation(), &signer)
         {
-            own.note_refusal(who, refusal);
+            credentials.note_refusal(member, refusal);
         }
         if reply.is_none() && shared.is_some() {
             self.with_relayed(|relayed| {
@@ -176,11 +178,11 @@ impl CertificateService {
         connection: &Connection,
         request: &CertificateRequest,
     ) -> Option<CertificateReply> {
-        let is_by_token = is_applicant(&request.signer.clone().into());
-        let pools = self.credentials.pools_dir().filter(|_| is_by_token)?;
-        let (request, shown) = (request.clone(), chain_of(connection).first()?.clone());
+        let uses_token = is_applicant(&request.signer.clone().into());
+        let pools = self.credentials.pools_dir().filter(|_| uses_token)?;
+        let (request, peer_certificate) = (request.clone(), chain_of(connection).first()?.clone());
         self.threads
-            .run(move || worker_tokens::redeem(&pools, &request, &shown))
+            .run(move || worker_tokens::redeem(&pools, &request, &peer_certificate))
             .await
             .ok()?
     }
@@ -189,12 +191,12 @@ impl CertificateService {
     /// unreachable.
     async fn reach_authority(&self, mut request: CertificateRequest) -> Option<CertificateReply> {
         if let Some(dir) = self.credentials.authority_dir() {
-            let _turn = self.turns.acquire().await;
-            let answered = self
+            let _permit = self.turns.acquire().await;
+            let response = self
                 .threads
                 .run(move || requests::answer(&dir, &request))
                 .await;
-            return Some(answered.unwrap_or(CertificateReply::Refused(CertificateRefusal::Failed)));
+            return Some(response.unwrap_or(CertificateReply::Refused(CertificateRefusal::Failed)));
         }
         request.hops = request.hops.saturating_add(1);
         if request.hops > HOPS_MAX
@@ -203,8 +205,8 @@ impl CertificateService {
             return None;
         }
         let _open = OpenRequest(self, &request.signature);
-        let _turn = self.turns.acquire().await;
-        // This process's own certificate may have expired.
+        let _permit = self.turns.acquire().await;
+        // Connect anonymously, because this process's own certificate may have expired.
         let anonymous = Applicant::of(&self.credentials)
             .and_then(|applicant| applicant.credentials())
             .ok()?;
@@ -217,8 +219,8 @@ impl CertificateService {
         (reply != CertificateReply::Refused(CertificateRefusal::NoAuthority)).then_some(reply)
     }
 
-    fn with_relayed<T>(&self, act: impl FnOnce(&mut Relayed) -> T) -> T {
-        act(&mut self.relayed.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_relayed<T>(&self, access: impl FnOnce(&mut Relayed) -> T) -> T {
+        access(&mut self.relayed.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -238,5 +240,6 @@ const RELAY_TIMEOUT: Duration = ASK_TIMEOUT.saturating_sub(Duration::from_secs(1
 /// The timeout for a worker's forwarded request, after which the worker gets the shared
 /// credentials.
 const WORKER_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// How long workers get the shared credentials immediately after the authority was unreachable.
+/// After the authority was unreachable, how long workers get the shared credentials without another
+/// attempt.
 const UNREACHABLE_FOR: Span = Span::secs(30);

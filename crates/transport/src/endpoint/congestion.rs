@@ -55,11 +55,11 @@ impl Controller for AdaptiveController {
         rtt: &RttEstimator,
     ) {
         self.far.take_if(|_| rtt.min() < LONG_RTT_MIN);
-        let Some(far) = &mut self.far else {
+        let Some(rate_model) = &mut self.far else {
             return self.cubic.on_ack(now, sent, bytes, is_app_limited, rtt);
         };
         let sent = sent - self.began;
-        far.on_ack(
+        rate_model.on_ack(
             now - self.began,
             &Ack {
                 sent,
@@ -76,24 +76,24 @@ impl Controller for AdaptiveController {
         is_persistent: bool,
         lost_bytes: u64,
     ) {
-        let Some(far) = &mut self.far else {
+        let Some(rate_model) = &mut self.far else {
             return self
                 .cubic
                 .on_congestion_event(now, sent, is_persistent, lost_bytes);
         };
         let (now, sent) = (now - self.began, sent - self.began);
         match lost_bytes {
-            _ if is_persistent => far.on_outage(now),
-            // A router has marked a packet (ECN).
-            0 => far.on_congestion(now, sent),
-            bytes => far.on_loss(now, sent, bytes),
+            _ if is_persistent => rate_model.on_outage(now),
+            // No bytes were lost, so this is an ECN mark from a router.
+            0 => rate_model.on_congestion(now, sent),
+            bytes => rate_model.on_loss(now, sent, bytes),
         }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
         self.cubic.on_mtu_update(new_mtu);
-        if let Some(far) = &mut self.far {
-            far.set_packet_bytes(new_mtu);
+        if let Some(rate_model) = &mut self.far {
+            rate_model.set_packet_bytes(new_mtu);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Dials connections.
+//! Opens outgoing QUIC connections over UDP, falling back to a TCP tunnel if UDP gets no answer.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -30,7 +30,7 @@ use crate::tasks::BoxFuture;
 /// The reason why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// This process cannot dial at all.
+    /// The local endpoint could not be created.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
     /// The address cannot be dialled.
@@ -43,7 +43,7 @@ pub enum DialError {
     /// The handshake timed out: no process listens there, or the network is down.
     #[error("no answer from {}", route::describe(*address))]
     NoAnswer { address: SocketAddr },
-    /// The handshake failed. If this side refused it, that has been logged.
+    /// The handshake failed. A refusal by this side has already been logged.
     #[error("the handshake with {address} failed: {reason}")]
     Handshake {
         address: SocketAddr,
@@ -59,17 +59,18 @@ pub enum DialError {
 
 /// Dials `address` for a connection of `kind` with a peer that has one of the roles `expected`.
 ///
-/// Each link has its own socket, so that two links are driven by two tasks. A TLS 1.3 client finishes its handshake
-/// before the server has verified it. So a link to a parent that rejects this process ends at its first use with
-/// [`CloseReason::Refused`] or [`CloseReason::Closed`], and callers should reset their back-off only after the first
-/// answer.
+/// Each link has its own socket, so that each is driven by its own task.
+///
+/// A TLS 1.3 client finishes its handshake before the server has verified it. If the parent rejects
+/// this process, the link therefore fails on first use with [`CloseReason::Refused`] or
+/// [`CloseReason::Closed`]. Callers should reset their back-off only after the first answer.
 ///
 /// # Errors
 /// Returns a [`DialError`] that names the failed step. If the peer does not answer, the call fails
 /// after 11 seconds.
 ///
 /// # Panics
-/// Outside a tokio runtime.
+/// Panics if called outside a tokio runtime.
 pub fn dial<'a>(
     address: SocketAddr,
     credentials: &'a Credentials,
@@ -77,11 +78,11 @@ pub fn dial<'a>(
     expected: &'a [Role],
 ) -> BoxFuture<'a, Result<Link, DialError>> {
     Box::pin(async move {
-        let patience = Patience {
+        let timeouts = Patience {
             answer: HANDSHAKE_TIMEOUT,
             before_tcp: Some(TCP_DELAY),
         };
-        dial_within(address, credentials, kind, expected, patience).await
+        dial_within(address, credentials, kind, expected, timeouts).await
     })
 }
 
@@ -110,7 +111,7 @@ pub fn dial_parallel(
 /// The timeouts of one dial attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Patience {
-    /// The time after which to give up if the peer has sent nothing.
+    /// How long to wait for the peer's first packet.
     pub answer: Duration,
     /// The delay before also trying TCP, for an address that has answered over UDP before. With
     /// `None`, TCP is tried only after UDP has failed several times.
@@ -127,17 +128,17 @@ pub(crate) async fn dial_within(
     credentials: &Credentials,
     kind: LinkKind,
     expected: &[Role],
-    patience: Patience,
+    timeouts: Patience,
 ) -> Result<Link, DialError> {
-    let dialled = dial_once(address, credentials, kind, expected, patience).await;
-    let is_unknown = matches!(
+    let dialled = dial_once(address, credentials, kind, expected, timeouts).await;
+    let is_untrusted = matches!(
         &dialled,
         Err(DialError::Handshake {
             reason: CloseReason::Rejected(_),
             ..
         })
     );
-    if is_unknown && !credentials.has_authority() && credentials.is_due_for(Need::UrgentRenewal) {
+    if is_untrusted && !credentials.has_authority() && credentials.is_due_for(Need::UrgentRenewal) {
         let renewed = Box::pin(renew(credentials, &[address])).await;
         credentials.note_attempt(
             if renewed.is_ok() {
@@ -148,7 +149,7 @@ pub(crate) async fn dial_within(
             None,
         );
         if renewed.is_ok() {
-            return dial_once(address, credentials, kind, expected, patience).await;
+            return dial_once(address, credentials, kind, expected, timeouts).await;
         }
     }
     dialled
@@ -159,7 +160,7 @@ pub(super) async fn dial_once(
     credentials: &Credentials,
     kind: LinkKind,
     expected: &[Role],
-    patience: Patience,
+    timeouts: Patience,
 ) -> Result<Link, DialError> {
     let target = Target {
         address,
@@ -176,22 +177,23 @@ pub(super) async fn dial_once(
         Some(_) => Some(KNOWN_TCP_DELAY),
         None => tries_of(credentials.peer())
             .tcp_delay(address)
-            .or(patience.before_tcp),
+            .or(timeouts.before_tcp),
     };
-    let udp = target.dial_udp(patience.answer);
+    let udp = target.dial_udp(timeouts.answer);
     let tcp = async {
         match before_tcp {
             Some(delay) => sleep(delay).await,
             None => return Err(DialError::NoAnswer { address }),
         }
-        let (proxy, began) = (
+        let (proxy, started_at) = (
             ssh_tunnel.or_else(|| Proxy::for_peer(address)),
             Instant::now(),
         );
-        let tunnel = target.open_tunnel(proxy, patience.answer).await?;
-        // The peer may have started after the first UDP packets. Now that it runs, UDP gets another chance.
+        let tunnel = target.open_tunnel(proxy, timeouts.answer).await?;
+        // TCP works, so the peer is up. Probe UDP again, because the peer may have started only
+        // after the first UDP packets were sent.
         let probe = timeout(
-            UDP_PROBE_TIME + began.elapsed(),
+            UDP_PROBE_TIME + started_at.elapsed(),
             Box::pin(answers_by_udp(address, credentials)),
         );
         if before_tcp != Some(KNOWN_TCP_DELAY) && probe.await == Ok(true) {
@@ -213,7 +215,7 @@ pub(super) async fn dial_once(
     let reached = match &dialled {
         Ok(link) if link.carrier() == Carrier::Tcp => Reached::ByTcp,
         Err(DialError::NoAnswer { .. }) => Reached::Not,
-        // A refusal is an answer as well.
+        // A refusal also shows that the peer is reachable.
         Ok(_) | Err(_) => Reached::ByUdp,
     };
     tries_of(credentials.peer()).note(address, reached);
@@ -238,9 +240,11 @@ pub async fn answers_by_udp(address: SocketAddr, credentials: &Credentials) -> b
     dialled.is_ok()
 }
 
-/// Returns the port forward that release 0.5 has set up for this account, if this process can use it.
+/// Returns this account's legacy SSH port forward, set up by release 0.5, if this process can use
+/// it.
 pub(super) fn ssh_tunnel_of(credentials: &Credentials) -> Option<Proxy> {
-    // Workers share the foreman's home directory, but not its host.
+    // Workers cannot use the forward: they see its port file in the shared home directory, but run
+    // on other hosts.
     if credentials.peer().role == Role::Worker {
         None
     } else {
@@ -260,7 +264,7 @@ pub(super) async fn connect_tcp(
     };
     match proxy.connect(address).await {
         Ok(socket) => Ok(socket),
-        Err(why) => direct.await.inspect_err(|_| why.log_once(address)),
+        Err(error) => direct.await.inspect_err(|_| error.log_once(address)),
     }
 }
 
@@ -270,7 +274,7 @@ struct Target<'a> {
     credentials: &'a Credentials,
     kind: LinkKind,
     expected: &'a [Role],
-    /// The runtime of a parallel connection.
+    /// The transfer thread's runtime, for a parallel connection.
     thread: Option<&'a Handle>,
 }
 
@@ -313,14 +317,14 @@ impl Target<'_> {
         let socket = connect_tcp(address, proxy, answer_timeout)
             .await
             .map_err(|_| no_answer())?;
-        let secured = tls::connect(self.credentials, self.kind, tunnel::ALPN, socket)?;
-        let secured = async {
-            let mut stream = secured.await?;
+        let tls_handshake = tls::connect(self.credentials, self.kind, tunnel::ALPN, socket)?;
+        let tls_handshake = async {
+            let mut stream = tls_handshake.await?;
             // The peer sends the version byte once it has accepted this process's certificate.
             let version = stream.read_u8().await?;
             Ok((version == tunnel::VERSION).then_some(stream))
         };
-        let stream = match timeout(HANDSHAKE_TIMEOUT, secured).await {
+        let stream = match timeout(HANDSHAKE_TIMEOUT, tls_handshake).await {
             Ok(Ok(Some(stream))) => stream,
             Ok(Err(error)) => return Err(self.explain(&error)),
             Ok(Ok(None)) | Err(_) => return Err(no_answer()),
@@ -335,7 +339,7 @@ impl Target<'_> {
         Ok(endpoint)
     }
 
-    /// Converts the error of a tunnel's TLS handshake.
+    /// Converts an error from a tunnel's TLS handshake to a `DialError`.
     fn explain(&self, error: &io::Error) -> DialError {
         let address = self.address;
         let inner = error.get_ref().and_then(|error| error.downcast_ref());
@@ -354,7 +358,7 @@ impl Target<'_> {
                 log_refusal(address.ip(), &reason);
                 reason
             }
-            // The port may belong to another program.
+            // Treat this as no answer, because the TCP port may belong to another program.
             Some(_) | None => return DialError::NoAnswer { address },
         };
         DialError::Handshake { address, reason }
@@ -433,9 +437,9 @@ impl Target<'_> {
     }
 }
 
-/// Returns an address with any free port, on this host's side of the path to `far`.
-fn local_address_for(far: SocketAddr) -> SocketAddr {
-    let ip: IpAddr = match (far.ip(), Route::to(far)) {
+/// Returns the local address to bind, with port 0, for a connection to `remote`.
+fn local_address_for(remote: SocketAddr) -> SocketAddr {
+    let ip: IpAddr = match (remote.ip(), Route::to(remote)) {
         (IpAddr::V4(_), Route::Loopback) => Ipv4Addr::LOCALHOST.into(),
         (IpAddr::V4(_), Route::General) => Ipv4Addr::UNSPECIFIED.into(),
         (IpAddr::V6(ip), Route::Loopback) if ip.is_loopback() => Ipv6Addr::LOCALHOST.into(),

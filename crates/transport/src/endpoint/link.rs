@@ -1,4 +1,7 @@
-//! A connection to an accepted peer, and the reasons why a connection closes.
+//! `Link`, an authenticated QUIC connection to a peer, and the reasons why it can close.
+//!
+//! A bulk link carries files. On a fast path it may own parallel connections: extra connections to
+//! the same peer, each driven by a transfer thread.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,7 +43,7 @@ pub struct Link {
     parallel: Arc<Mutex<ParallelLinks>>,
 }
 
-/// The parallel connections beside a bulk connection.
+/// The parallel connections that belong to a bulk link.
 #[derive(Debug, Default)]
 struct ParallelLinks {
     open: Vec<Link>,
@@ -103,8 +106,8 @@ impl Link {
         Link { peer, ..self }
     }
 
-    /// Returns the key of the member to which the peer belongs: either its host's key or its own
-    /// key.
+    /// Returns the key that identifies the peer's federation member: the host's key if there is
+    /// one, and otherwise the peer's own key.
     pub fn member_key(&self) -> Option<Digest> {
         self.keys.last().copied()
     }
@@ -161,7 +164,7 @@ impl Link {
             && self.remote_address().ip() != tuning::NEARBY_HOST
     }
 
-    /// The windows of a bulk connection.
+    /// Returns the flow control windows of a bulk connection.
     pub fn window(&self) -> &Arc<PathWindow> {
         &self.window
     }
@@ -224,8 +227,8 @@ impl Link {
         }
     }
 
-    /// Returns whether the peer acknowledges the next keep-alive. Waits slightly longer than one
-    /// keep-alive interval at most.
+    /// Returns whether the peer acknowledges the next keep-alive. Waits at most slightly longer
+    /// than one keep-alive interval.
     pub async fn is_alive(&self) -> bool {
         let received = || self.connection.stats().udp_rx.datagrams;
         let before = received();
@@ -246,9 +249,9 @@ impl Link {
     /// connection times out.
     pub fn silence(&self, now: Time) -> Option<Span> {
         let stats = self.connection.stats();
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        if stats.udp_rx.datagrams != heard.received {
-            *heard = Heard {
+        let mut last_traffic = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        if stats.udp_rx.datagrams != last_traffic.received {
+            *last_traffic = Heard {
                 at: now,
                 received: stats.udp_rx.datagrams,
                 sent: stats.udp_tx.datagrams,
@@ -258,14 +261,14 @@ impl Link {
         for bytes in [tuning::WINDOW_BYTES - 1, tuning::WINDOW_BYTES] {
             self.connection.set_receive_window(VarInt::from_u32(bytes));
         }
-        let silence = now.since(heard.at);
-        let is_asked = stats.udp_tx.datagrams > heard.sent;
+        let silence = now.since(last_traffic.at);
+        let is_awaiting_ack = stats.udp_tx.datagrams > last_traffic.sent;
         let expected = SILENCE_MIN + 4 * self.connection.rtt();
-        (is_asked && Duration::from_micros(silence.0) > expected).then_some(silence)
+        (is_awaiting_ack && Duration::from_micros(silence.0) > expected).then_some(silence)
     }
 
-    /// Waits until sending has made no progress for `limit` plus four round trips, which can take
-    /// twice that time.
+    /// Waits until sending has made no progress for `limit` plus four round trips. Detecting a
+    /// stall can take up to twice that long.
     ///
     /// Progress needs both sent data and received acknowledgements. A peer that has stopped reading
     /// still acknowledges keep-alives, and a peer that is down still causes retransmissions.
@@ -313,7 +316,8 @@ impl Link {
                 return std::future::pending().await;
             }
             if self.trusted.issuer_of(&self.certificate).is_none() {
-                // A peer that has renewed its certificate connects again.
+                // The peer's authority was retired. Close normally, so that the peer reconnects
+                // with its renewed certificate.
                 return self.close(CloseCode::Done);
             }
         }
@@ -341,15 +345,15 @@ impl Link {
         let sent = || self.connection.stats().udp_tx.datagrams;
         let before = sent();
         self.close(code);
-        let told = async {
-            // If the peer closed first, nothing more is sent.
-            let is_ours = || self.connection.close_reason() == Some(ConnectionError::LocallyClosed);
-            while sent() == before && is_ours() {
+        let close_sent = async {
+            // Stop waiting if the peer closed first, because no close packet is sent then.
+            let is_closed_locally = || self.connection.close_reason() == Some(ConnectionError::LocallyClosed);
+            while sent() == before && is_closed_locally() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        // A timeout makes no difference here.
-        tokio::time::timeout(CLOSE_TIMEOUT, told).await.ok();
+        // Carry on even if the close packet has not been sent in time.
+        tokio::time::timeout(CLOSE_TIMEOUT, close_sent).await.ok();
         // Linger to answer the packets that the peer sent before it saw the close.
         tokio::time::sleep(2 * self.connection.rtt()).await;
     }
@@ -357,9 +361,9 @@ impl Link {
 
 /// Shorter silences are ignored, because a busy peer may take this long to answer.
 const SILENCE_MIN: Duration = Duration::from_millis(750);
-/// Long enough for a packet to leave this process on a busy machine.
+/// How long to wait for the close packet to be sent, even on a busy machine.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
-/// Typical time for a packet to leave this process.
+/// How often to check whether the close packet has been sent.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Traffic over a connection.
@@ -409,7 +413,8 @@ pub enum CloseReason {
     /// No packet arrived within the idle timeout: the network or the peer is down.
     #[error("the connection timed out")]
     TimedOut,
-    /// The peer's TLS refused this process: another federation, or no common protocol.
+    /// The peer refused the TLS handshake, for example because it belongs to another federation or
+    /// shares no protocol.
     #[error("{}", describe_alert(*alert))]
     Refused {
         /// The TLS alert, RFC 8446 section 6.
@@ -493,7 +498,7 @@ fn describe_alert(alert: u64) -> String {
     }
 }
 
-/// The message for two ends whose keys come from different authorities.
+/// The error message for peers whose keys come from different authorities.
 pub(super) const OTHER_FEDERATION: &str = "one of the two hosts has keys of another federation, \
     or keys from before `muster key rotate`; run `muster join` on that host to get new keys";
 /// QUIC's codes for the TLS alerts `unknown_ca` and `decrypt_error`. Successive authorities of a
@@ -502,7 +507,7 @@ pub(super) const OTHER_FEDERATION: &str = "one of the two hosts has keys of anot
 const FOREIGN_CODES: [u64; 2] = [ALERT_CODES + 48, ALERT_CODES + 51];
 /// QUIC's code for the TLS alert `certificate_expired`, which also stands for a certificate that is not valid yet.
 const EXPIRED_CODE: u64 = ALERT_CODES + 45;
-/// The first of QUIC's codes for TLS alerts.
+/// QUIC reports a TLS alert as this base code plus the alert number.
 const ALERT_CODES: u64 = 0x100;
 
 fn close_code(number: u64) -> Option<CloseCode> {

@@ -1,4 +1,5 @@
-//! Accepts connections.
+//! Accepts incoming QUIC connections, over UDP and through TCP tunnels, and performs their
+//! handshakes.
 
 use std::future::ready;
 use std::net::SocketAddr;
@@ -40,13 +41,13 @@ pub struct Listener {
     context: Weak<HandshakeContext>,
 }
 
-/// Listens at `address` with `credentials`, for peers of the roles `allowed`.
+/// Listens at `address`, and admits peers whose role is in `allowed`.
 ///
 /// # Errors
 /// Fails if the address or the credentials cannot be used.
 ///
 /// # Panics
-/// Outside a tokio runtime.
+/// Panics if called outside a tokio runtime.
 pub fn listen(
     address: SocketAddr,
     credentials: &Credentials,
@@ -117,7 +118,7 @@ pub fn listen(
 }
 
 impl Listener {
-    /// The address, with the port that the system chose if none was given.
+    /// Returns the listening address, including the actual port if 0 was requested.
     pub fn local_address(&self) -> SocketAddr {
         self.address
     }
@@ -138,7 +139,7 @@ impl Listener {
         Ok(())
     }
 
-    /// Waits for the next accepted peer; cancel safe. `None` after the listener was closed.
+    /// Waits for the next accepted peer. Returns `None` once the listener is closed. Cancel safe.
     pub async fn accept(&mut self) -> Option<Link> {
         self.links.recv().await
     }
@@ -153,8 +154,8 @@ impl Listener {
 }
 
 impl Drop for Listener {
-    /// Refuses new handshakes, which would never be accepted. The socket itself stays open as long
-    /// as its links.
+    /// Refuses new handshakes, because nobody would accept them. The socket stays open until its
+    /// last link closes.
     fn drop(&mut self) {
         self.endpoint.set_server_config(None);
     }
@@ -163,7 +164,7 @@ impl Drop for Listener {
 /// The state shared by all handshake tasks.
 pub(super) struct HandshakeContext {
     pub(super) general: Arc<ServerConfig>,
-    /// The parameters for each route and profile.
+    /// Server configurations, indexed by `Route` and `Profile`.
     configs: [[Arc<ServerConfig>; 3]; 2],
     policy: PeerPolicy,
     pub(super) links: mpsc::Sender<Link>,
@@ -210,7 +211,7 @@ async fn accept_all(context: Arc<HandshakeContext>, endpoint: Endpoint) {
         let context = Arc::clone(&context);
         handshakes.spawn("handshake", async move {
             match context.handshake(incoming, Carrier::Udp).await {
-                // If the listener is gone, the link closes as it is dropped.
+                // If the listener is gone, the send fails and dropping the link closes it.
                 Some(Arrived::Link(link)) => drop(context.links.send(link).await),
                 Some(Arrived::Applicant(connection)) => {
                     drop(permit);
@@ -226,7 +227,7 @@ async fn accept_all(context: Arc<HandshakeContext>, endpoint: Endpoint) {
 }
 
 impl HandshakeContext {
-    /// Answers a request for a certificate, unless there are too many.
+    /// Serves a certificate request, unless too many are in progress.
     pub(super) async fn answer(&self, connection: Connection) {
         self.certificates.serve(connection).await;
     }
@@ -252,8 +253,8 @@ impl HandshakeContext {
                 connection.set_max_concurrent_bi_streams(limits.bidirectional);
                 connection.set_max_concurrent_uni_streams(limits.unidirectional);
                 let link = Link::new(connection, admitted, carrier, thread, None);
-                // Record contacts only for members: each of the owner's commands has a new key, and
-                // workers run on other hosts than the member's.
+                // Record where a federation member last connected from. Skip the owner's commands,
+                // each of which has a new key, and workers, which do not run on the member's host.
                 let is_member = link.host_key().is_some() || link.peer().site == PEOPLE;
                 if let Some(key) = link
                     .member_key()
@@ -264,7 +265,7 @@ impl HandshakeContext {
                 return Some(Arrived::Link(link));
             }
             Ok(Err(quinn::ConnectionError::LocallyClosed)) => {}
-            // The peer has dialled several addresses, and another one was faster.
+            // Not worth logging: the peer dialled several addresses, and another answered first.
             Ok(Err(quinn::ConnectionError::ConnectionClosed(close)))
                 if close.error_code == quinn::TransportErrorCode::APPLICATION_ERROR => {}
             Ok(Err(error)) => log_refusal(remote.ip(), &CloseReason::from(error)),

@@ -19,7 +19,7 @@ use crate::runtime::{key_files, spawn_blocking};
 pub struct Proxy {
     /// `HOST:PORT`.
     address: String,
-    /// User and password as they were given, if any.
+    /// `USER:PASSWORD`, still percent-encoded.
     login: Option<String>,
 }
 
@@ -53,25 +53,26 @@ impl ProxyError {
     /// days.
     pub(super) fn log_once(&self, address: SocketAddr) {
         static LAST: Mutex<String> = Mutex::new(String::new());
-        let why = self.to_string();
+        let message = self.to_string();
         if std::mem::replace(
             &mut *LAST.lock().unwrap_or_else(PoisonError::into_inner),
-            why.clone(),
-        ) != why
+            message.clone(),
+        ) != message
         {
-            tracing::warn!(%address, why, "no connection through the proxy");
+            tracing::warn!(%address, why = message, "no connection through the proxy");
         }
     }
 }
 
-/// The time that a proxy has to connect.
+/// Time limit for connecting through a proxy.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a proxy's response header.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 /// The default proxy port, the same as curl's.
 const DEFAULT_PORT: &str = "1080";
 
-/// The host name from which each address was resolved. Proxies allow hosts by name.
+/// The host name from which each address was resolved. It is kept because proxies usually allow
+/// hosts by name.
 static HOST_NAMES: Mutex<BTreeMap<IpAddr, String>> = Mutex::new(BTreeMap::new());
 /// The capacity of `HOST_NAMES`, far above the number of parents that a process has.
 const HOST_NAMES_MAX: usize = 4_096;
@@ -90,15 +91,16 @@ pub fn remember_host_name(text: &str, address: SocketAddr) {
     }
 }
 
-fn host_name_of(far: SocketAddr) -> Option<String> {
+fn host_name_of(target: SocketAddr) -> Option<String> {
     HOST_NAMES
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
-        .get(&far.ip())
+        .get(&target.ip())
         .cloned()
 }
 
-/// The file with the loopback port of this account's ssh tunnel. It exists while there is a tunnel.
+/// Path of the file that holds the local port of this account's SSH tunnel. The file exists only
+/// while the tunnel is up.
 static SSH_TUNNEL_FILE: OnceLock<PathBuf> = OnceLock::new();
 
 /// Lets this process reach its peers through the ssh tunnel whose port is in the file at `path`.
@@ -107,7 +109,8 @@ pub fn set_ssh_tunnel_file(path: PathBuf) {
 }
 
 impl Proxy {
-    /// Returns the proxy behind the ssh tunnel, if there is one. Each new tunnel has another port.
+    /// Returns the proxy behind the SSH tunnel, if there is one. Reads the port file each time,
+    /// because every new tunnel has a different port.
     pub(crate) fn of_ssh_tunnel() -> Option<Proxy> {
         let port: u16 = key_files::read(SSH_TUNNEL_FILE.get()?)?
             .trim()
@@ -119,30 +122,30 @@ impl Proxy {
         })
     }
 
-    /// Returns the proxy for connections to `far`, according to `https_proxy`, `all_proxy` and
+    /// Returns the proxy for connections to `target`, according to `https_proxy`, `all_proxy` and
     /// `no_proxy`.
-    pub fn for_peer(far: SocketAddr) -> Option<Proxy> {
+    pub fn for_peer(target: SocketAddr) -> Option<Proxy> {
         let variable = |names: [&str; 2]| {
             let mut values = names.iter().filter_map(|name| env::var(name).ok());
             values.find(|value| !value.is_empty())
         };
         let proxy = variable(["https_proxy", "HTTPS_PROXY"]);
         let proxy = proxy.or_else(|| variable(["all_proxy", "ALL_PROXY"]))?;
-        let without = variable(["no_proxy", "NO_PROXY"]).unwrap_or_default();
-        let name = host_name_of(far);
-        let is_meant = |entry: &str| {
-            is_in(entry, far.ip())
+        let no_proxy = variable(["no_proxy", "NO_PROXY"]).unwrap_or_default();
+        let name = host_name_of(target);
+        let is_match = |entry: &str| {
+            is_in(entry, target.ip())
                 || name
                     .as_deref()
                     .is_some_and(|name| is_in_domain(entry, name))
         };
-        if far.ip().is_loopback() || without.split([',', ' ']).any(is_meant) {
+        if target.ip().is_loopback() || no_proxy.split([',', ' ']).any(is_match) {
             return None;
         }
         Proxy::parse(&proxy)
     }
 
-    /// Reads `[http://][USER:PASSWORD@]HOST[:PORT][/]`; `None` for proxies of other kinds.
+    /// Parses `[http://][USER:PASSWORD@]HOST[:PORT][/]`. Returns `None` for other schemes.
     fn parse(text: &str) -> Option<Proxy> {
         let rest = match text.split_once("://") {
             Some(("http", rest)) => rest,
@@ -165,31 +168,31 @@ impl Proxy {
         (!host.is_empty()).then_some(Proxy { address, login })
     }
 
-    /// Connects to `far`.
+    /// Connects to `target` through the proxy.
     ///
     /// # Errors
     /// Fails if the proxy cannot be reached, or refuses.
-    pub async fn connect(&self, far: SocketAddr) -> Result<TcpStream, ProxyError> {
-        let Some(name) = host_name_of(far) else {
-            return self.connect_to(&far.to_string()).await;
+    pub async fn connect(&self, target: SocketAddr) -> Result<TcpStream, ProxyError> {
+        let Some(name) = host_name_of(target) else {
+            return self.connect_to(&target.to_string()).await;
         };
-        match self.connect_to(&format!("{name}:{}", far.port())).await {
+        match self.connect_to(&format!("{name}:{}", target.port())).await {
             // Retry with the IP address, because the proxy may be unable to resolve the name.
             Err(refusal @ ProxyError::Refused { .. }) => {
-                self.connect_to(&far.to_string()).await.map_err(|_| refusal)
+                self.connect_to(&target.to_string()).await.map_err(|_| refusal)
             }
             connected => connected,
         }
     }
 
-    async fn connect_to(&self, far: &str) -> Result<TcpStream, ProxyError> {
-        let connected = timeout(CONNECT_TIMEOUT, self.ask(far)).await;
+    async fn connect_to(&self, target: &str) -> Result<TcpStream, ProxyError> {
+        let connected = timeout(CONNECT_TIMEOUT, self.ask(target)).await;
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let (stream, answer) = connected.map_err(|source| ProxyError::Unreachable {
+        let (stream, response) = connected.map_err(|source| ProxyError::Unreachable {
             proxy: self.address.clone(),
             source,
         })?;
-        let line = answer.lines().next().unwrap_or_default();
+        let line = response.lines().next().unwrap_or_default();
         let is_open = line.starts_with("HTTP/1.") && line.split(' ').nth(1) == Some("200");
         if is_open {
             Ok(stream)
@@ -201,7 +204,7 @@ impl Proxy {
         }
     }
 
-    async fn ask(&self, far: &str) -> io::Result<(TcpStream, String)> {
+    async fn ask(&self, target: &str) -> io::Result<(TcpStream, String)> {
         let name = self.address.clone();
         let addresses = spawn_blocking(move || name.to_socket_addrs()).await??;
         let mut stream = TcpStream::connect(addresses.as_slice()).await?;
@@ -209,14 +212,14 @@ impl Proxy {
             let login = data_encoding::BASE64.encode(&percent_decode(login));
             format!("Proxy-Authorization: Basic {login}\r\n")
         });
-        let request = format!("CONNECT {far} HTTP/1.1\r\nHost: {far}\r\n{login}\r\n");
+        let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n");
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // Read byte by byte, because everything after the empty line comes from the peer.
-        while !answer.ends_with(b"\r\n\r\n") && answer.len() < ANSWER_BYTES_MAX {
-            answer.push(stream.read_u8().await?);
+        while !response.ends_with(b"\r\n\r\n") && response.len() < ANSWER_BYTES_MAX {
+            response.push(stream.read_u8().await?);
         }
-        Ok((stream, String::from_utf8_lossy(&answer).into_owned()))
+        Ok((stream, String::from_utf8_lossy(&response).into_owned()))
     }
 }
 
@@ -256,9 +259,9 @@ fn is_in(entry: &str, ip: IpAddr) -> bool {
     let Ok(network) = network.parse::<IpAddr>() else {
         return entry == "*";
     };
-    let ((own, length), (other, _)) = (to_bits(network), to_bits(ip));
+    let ((network_bits, length), (ip_bits, _)) = (to_bits(network), to_bits(ip));
     let bits: u32 = bits.unwrap_or(length).min(length);
-    let differing = (own ^ other).checked_shr(128 - bits).unwrap_or(0);
+    let differing = (network_bits ^ ip_bits).checked_shr(128 - bits).unwrap_or(0);
     network.is_ipv4() == ip.is_ipv4() && differing == 0
 }
 
@@ -296,11 +299,11 @@ mod tests {
 
     #[test]
     fn no_proxy_matches_hosts_and_parent_domains() {
-        let is_meant = |entry| is_in_domain(entry, "head.campus.example");
+        let is_match = |entry| is_in_domain(entry, "head.campus.example");
         assert!(
-            is_meant("head.campus.example") && is_meant(".Campus.example") && is_meant("example")
+            is_match("head.campus.example") && is_match(".Campus.example") && is_match("example")
         );
-        assert!(!is_meant("pus.example") && !is_meant("") && !is_meant("head"));
+        assert!(!is_match("pus.example") && !is_match("") && !is_match("head"));
     }
 
     #[test]

@@ -16,7 +16,7 @@ impl LinkRate {
     /// as stalled.
     pub const MIN: u64 = 16 << 10;
 
-    /// Creates a rate; `None` below [`LinkRate::MIN`].
+    /// Creates a rate, or returns `None` if it is below [`LinkRate::MIN`].
     pub fn new(bytes_per_s: u64) -> Option<LinkRate> {
         NonZeroU64::new(bytes_per_s)
             .filter(|rate| rate.get() >= Self::MIN)
@@ -25,16 +25,17 @@ impl LinkRate {
 
     /// Schedules `bytes` after all previously scheduled bytes, and returns when they may be sent.
     ///
-    /// `free_at` is the time when all bytes so far will have been sent. So transfers take turns chunk by chunk, and an
-    /// idle link saves up no more than [`BURST`].
+    /// `free_at` is when all bytes scheduled so far will have been sent. Concurrent transfers
+    /// therefore alternate chunk by chunk, and an idle link accumulates at most [`BURST`] of
+    /// credit.
     fn schedule(self, free_at: &mut Instant, now: Instant, bytes: usize) -> Instant {
-        let takes = Duration::from_secs_f64(bytes as f64 / self.0.get() as f64);
-        *free_at = (*free_at).max(now) + takes;
+        let duration = Duration::from_secs_f64(bytes as f64 / self.0.get() as f64);
+        *free_at = (*free_at).max(now) + duration;
         free_at.checked_sub(BURST).unwrap_or(now)
     }
 }
 
-/// Delays file contents on one link, if there is a limit.
+/// Throttles the file transfers on one link. The default has no limit.
 #[derive(Debug, Default)]
 pub struct RateLimiter(Option<Directions>);
 
@@ -48,11 +49,11 @@ struct Directions {
 impl RateLimiter {
     /// Creates a limiter of `rate` in each direction.
     pub fn new(rate: LinkRate) -> RateLimiter {
-        let begun = Instant::now();
+        let start = Instant::now();
         RateLimiter(Some(Directions {
             rate,
-            outgoing: Mutex::new(begun),
-            incoming: Mutex::new(begun),
+            outgoing: Mutex::new(start),
+            incoming: Mutex::new(start),
         }))
     }
 
@@ -92,24 +93,24 @@ impl RateLimiter {
 }
 
 impl Directions {
-    /// Schedules `bytes` in one direction, and waits until their turn.
+    /// Schedules `bytes` in one direction, and sleeps until they are due.
     async fn wait(&self, direction: &Mutex<Instant>, bytes: usize) {
-        let turn = {
-            // A panic cannot leave the time half changed, so a poisoned lock is still consistent.
+        let send_at = {
+            // Ignore poisoning, because a panic cannot leave an `Instant` half updated.
             let mut free_at = direction.lock().unwrap_or_else(PoisonError::into_inner);
             self.rate.schedule(&mut free_at, Instant::now(), bytes)
         };
-        sleep_until(turn).await;
+        sleep_until(send_at).await;
     }
 }
 
-/// The time by which a link may send ahead of its schedule.
+/// How far a link may send ahead of its schedule.
 const BURST: Duration = Duration::from_millis(50);
 /// The target number of chunks per second, subject to `CHUNK_BYTES_MIN` and `CHUNK_BYTES_MAX`.
 const CHUNKS_PER_S: u64 = 50;
-/// Smaller chunks are not worth the scheduling overhead.
+/// Minimum chunk size. Smaller chunks are not worth the scheduling overhead.
 const CHUNK_BYTES_MIN: usize = 4 << 10;
-/// A larger chunk would be a burst of its own.
+/// Maximum chunk size. A larger chunk would itself be a burst.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 #[cfg(test)]
@@ -126,28 +127,28 @@ mod tests {
     #[test]
     fn queued_chunks_are_scheduled_at_the_configured_rate() {
         let (rate, mut free_at, now) = idle_limiter();
-        let turns: Vec<Duration> = (0..64)
+        let send_times: Vec<Duration> = (0..64)
             .map(|_| {
                 rate.schedule(&mut free_at, now, 64 << 10)
                     .saturating_duration_since(now)
             })
             .collect();
-        let whole = Duration::from_secs(4);
+        let total = Duration::from_secs(4);
         assert_eq!(
-            turns[63],
-            whole - BURST,
+            send_times[63],
+            total - BURST,
             "64 pieces of a sixteenth of a second"
         );
         assert!(
-            turns.windows(2).all(|pair| pair[0] < pair[1]),
+            send_times.windows(2).all(|pair| pair[0] < pair[1]),
             "one after the other"
         );
     }
 
     #[test]
     fn an_idle_link_accumulates_no_allowance() {
-        let (rate, mut free_at, begun) = idle_limiter();
-        let later = begun + Duration::from_secs(3_600);
+        let (rate, mut free_at, start) = idle_limiter();
+        let later = start + Duration::from_secs(3_600);
         rate.schedule(&mut free_at, later, 1 << 20);
         let next = rate.schedule(&mut free_at, later, 1 << 20);
         assert_eq!(next, later + Duration::from_secs(2) - BURST);

@@ -18,10 +18,11 @@ pub(super) fn endpoint_config(credentials: &Credentials) -> EndpointConfig {
     // Use the private key, which survives certificate renewals.
     let certificate = credentials.certificate();
     let secret = certificate.key().secret_der();
-    let resets = blake3::derive_key("muster 2026 quic stateless reset", secret);
-    let mut config = EndpointConfig::new(Arc::new(ResetKey(resets)));
-    // All peers of a restarted parent need a reset. At the default interval of 20 ms, 500 peers
-    // would take 10 s, and any non-zero interval answers only one packet of each received batch.
+    let reset_key = blake3::derive_key("muster 2026 quic stateless reset", secret);
+    let mut config = EndpointConfig::new(Arc::new(ResetKey(reset_key)));
+    // Disable the rate limit on resets, because every peer of a restarted parent needs one. At the
+    // default interval of 20 ms, 500 peers would take 10 s, and any non-zero interval answers only
+    // one packet per received batch.
     config
         .cid_generator(|| Box::new(RandomIds))
         .min_reset_interval(Duration::ZERO);
@@ -47,10 +48,10 @@ impl HmacKey for ResetKey {
     }
 
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
-        // `blake3::Hash` compares in constant time.
-        let given = <[u8; 32]>::try_from(signature).map_err(|_| CryptoError)?;
-        let is_ours = blake3::Hash::from_bytes(given) == blake3::keyed_hash(&self.0, data);
-        is_ours.then_some(()).ok_or(CryptoError)
+        // Compare as `blake3::Hash`, whose equality takes constant time.
+        let signature_bytes = <[u8; 32]>::try_from(signature).map_err(|_| CryptoError)?;
+        let is_valid = blake3::Hash::from_bytes(signature_bytes) == blake3::keyed_hash(&self.0, data);
+        is_valid.then_some(()).ok_or(CryptoError)
     }
 }
 
@@ -58,7 +59,7 @@ impl HmacKey for ResetKey {
 /// packets with its predecessor's IDs.
 struct RandomIds;
 
-/// Bytes of an identifier, as in quinn's own generator.
+/// Length of a connection ID, the same as in quinn's generator.
 const ID_BYTES: usize = 8;
 
 impl ConnectionIdGenerator for RandomIds {

@@ -1,4 +1,5 @@
-//! Plain TLS streams over TCP beside a bulk connection, which carry large files with less CPU time.
+//! Sends large files over separate TLS-over-TCP streams, which cost less CPU time than the link's
+//! bulk QUIC connection.
 //!
 //! Each TCP stream belongs to one QUIC stream of the bulk connection, and both ends call
 //! [`Link::connect_tcp`] for it. The process that has dialled the link also dials the TCP stream,
@@ -39,7 +40,8 @@ pub struct TcpTransfer {
     /// The link's connection. The stream fails when that is closed, for example after a revocation.
     connection: Connection,
     path: Arc<TcpPath>,
-    /// `None` if QUIC's packets go through TCP too, so that there is no better path.
+    /// Enforces a minimum throughput. `None` if QUIC is itself tunnelled over TCP, because falling
+    /// back would gain nothing.
     pace: Option<Pace>,
     _permit: SemaphorePermit<'static>,
 }
@@ -51,10 +53,10 @@ struct Pace {
     bytes: usize,
 }
 
-/// What the TCP streams of one link share.
+/// State shared by all TCP streams of one link.
 #[derive(Debug, Default)]
 pub(super) struct TcpPath {
-    /// The credentials of this process, if it has dialled the link.
+    /// This process's credentials, if it is the side that dialled the link.
     dialer: Option<Credentials>,
     failed_at: Mutex<Option<Instant>>,
     pub sent_bytes: AtomicU64,
@@ -83,28 +85,28 @@ impl Link {
     /// tells the peer.
     pub async fn connect_tcp(
         &self,
-        sending: &mut SendStream,
-        receiving: &mut RecvStream,
+        send_stream: &mut SendStream,
+        recv_stream: &mut RecvStream,
     ) -> Option<TcpTransfer> {
         if !self.may_use_tcp() {
             return None;
         }
         let permit = OPEN_STREAMS.try_acquire().ok()?;
-        let (mut token, id) = (Token::default(), u64::from(sending.id()));
+        let (mut token, id) = (Token::default(), u64::from(send_stream.id()));
         self.connection
             .export_keying_material(&mut token, ALPN, &id.to_le_bytes())
             .ok()?;
         let connect = async {
             if let Some(credentials) = &self.tcp.dialer {
-                receiving.read_u8().await.ok()?;
+                recv_stream.read_u8().await.ok()?;
                 let dialled = self.dial_stream(credentials, token).await;
-                let stream = dialled.inspect_err(|why| self.tcp.pause(why)).ok()?;
-                sending.write_u8(1).await.ok()?;
+                let stream = dialled.inspect_err(|error| self.tcp.pause(error)).ok()?;
+                send_stream.write_u8(1).await.ok()?;
                 Some(stream)
             } else {
                 let mut expected = ExpectedStream::register(token, Arc::clone(&self.keys));
-                sending.write_u8(1).await.ok()?;
-                receiving.read_u8().await.ok()?;
+                send_stream.write_u8(1).await.ok()?;
+                recv_stream.read_u8().await.ok()?;
                 (&mut expected.arrival).await.ok()
             }
         };
@@ -125,7 +127,8 @@ impl Link {
             path.lost_packets * 100 > path.sent_packets.max(PACKETS_MIN) * LOSS_PERCENT_MAX;
         alpn_of(&self.connection).is_some_and(|name| name == BULK_ALPN)
             && (self.carrier() == Carrier::Tcp || !is_lossy)
-            // At a low rate, full socket buffers would drain so slowly that the sender gives up.
+            // Avoid TCP under a low rate limit, where full socket buffers would drain so slowly
+            // that the sender times out.
             && !self.rate_limiter().is_below(FAST_BYTES_PER_S)
             && lock(&self.tcp.failed_at).is_none_or(|at| at.elapsed() > PAUSE)
     }
@@ -149,7 +152,7 @@ impl Link {
             ),
         };
         let socket = connect_tcp(address, proxy, connect_timeout).await?;
-        let (connecting, began) = (
+        let (connecting, started_at) = (
             tls::connect(credentials, LinkKind::Bulk, ALPN, socket),
             Instant::now(),
         );
@@ -168,18 +171,18 @@ impl Link {
             stream.flush().await?;
             stream.read_exact(&mut greeting).await
         };
-        timeout(tls_timeout / 4 + 4 * began.elapsed(), greet).await??;
+        timeout(tls_timeout / 4 + 4 * started_at.elapsed(), greet).await??;
         Ok(stream)
     }
 }
 
 impl TcpTransfer {
-    /// Appends up to `most` bytes to `contents`, and returns their number; cancel safe.
+    /// Appends up to `max_bytes` bytes to `contents`, and returns how many were read. Cancel safe.
     ///
     /// # Errors
     /// Fails if the connection was closed or broken, or if the stream is so slow that QUIC should take over.
-    pub async fn read(&mut self, most: u64, contents: &mut Vec<u8>) -> io::Result<usize> {
-        let mut stream = (&mut self.stream).take(most);
+    pub async fn read(&mut self, max_bytes: u64, contents: &mut Vec<u8>) -> io::Result<usize> {
+        let mut stream = (&mut self.stream).take(max_bytes);
         let read = while_open(&self.connection, stream.read_buf(contents));
         let count = match &mut self.pace {
             Some(pace) => pace.enforce(read).await?,
@@ -189,7 +192,7 @@ impl TcpTransfer {
         Ok(count)
     }
 
-    /// Passes the beginning of `bytes` to the kernel, and returns the number of bytes taken.
+    /// Writes a prefix of `bytes`, and returns its length.
     ///
     /// # Errors
     /// Fails if the connection was closed or broken.
@@ -200,9 +203,9 @@ impl TcpTransfer {
         Ok(count)
     }
 
-    /// Makes the link's next transfers use QUIC, because this stream has failed.
-    pub fn pause_path(&self, why: &dyn std::fmt::Display) {
-        self.path.pause(why);
+    /// Makes the link use QUIC for a while. Call this after the stream has failed.
+    pub fn pause_path(&self, error: &dyn std::fmt::Display) {
+        self.path.pause(error);
     }
 }
 
@@ -239,8 +242,8 @@ impl TcpPath {
         }
     }
 
-    fn pause(&self, why: &dyn std::fmt::Display) {
-        tracing::debug!(%why, "TCP has failed; large files use QUIC for a while");
+    fn pause(&self, error: &dyn std::fmt::Display) {
+        tracing::debug!(why = %error, "TCP has failed; large files use QUIC for a while");
         *lock(&self.failed_at) = Some(Instant::now());
     }
 }
@@ -258,12 +261,12 @@ pub(super) async fn deliver(mut stream: TlsOverTcp) -> io::Result<()> {
     };
     stream.write_all(&greeting).await?;
     stream.flush().await?;
-    // If the transfer has ended meanwhile, the stream is closed.
+    // If the transfer has ended meanwhile, the send fails and the stream is dropped.
     waiter.sender.send(Box::new(stream)).ok();
     Ok(())
 }
 
-/// An entry of [`EXPECTED`], which is removed when this is dropped.
+/// A guard for an entry in [`EXPECTED`], which it removes on drop.
 struct ExpectedStream {
     token: Token,
     arrival: oneshot::Receiver<Box<TlsOverTcp>>,
@@ -325,29 +328,30 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 type Token = [u8; 32];
 
-/// The transfers of this process that wait for their TCP streams.
+/// The transfers in this process that are waiting for their TCP stream to arrive.
 static EXPECTED: Mutex<BTreeMap<Token, Waiter>> = Mutex::new(BTreeMap::new());
 /// Limits the TCP streams of a process, because each has a file descriptor and socket buffers.
 static OPEN_STREAMS: Semaphore = Semaphore::const_new(64);
 
 /// The ALPN name of these streams.
 pub(super) const ALPN: &[u8] = b"muster-stream/1";
-/// The token is padded to more than a jumbo frame. If the path loses full-size packets because of
-/// an MTU mismatch, the set-up then fails quickly, and no transfer stalls.
+/// Size to which the token is padded, larger than a jumbo frame. If the path drops full-size
+/// packets because of an MTU mismatch, the set-up then fails quickly instead of a transfer
+/// stalling.
 const GREETING_BYTES: usize = 12 << 10;
 /// The smallest transfer that saves more CPU time than a TLS handshake costs.
 const NEAR_BYTES_MIN: u64 = 4 << 20;
 /// The smallest transfer that is worth the five round trips of the set-up on a long path.
 const DISTANT_BYTES_MIN: u64 = 32 << 20;
-/// The time lost if a firewall drops TCP packets. A short timeout is safe because the peer's kernel
-/// answers even under load.
+/// Connect timeout for a nearby peer, which is the time lost if a firewall drops TCP. It can be
+/// short because the peer's kernel answers even under load.
 const NEAR_CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
 const NEAR_TLS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A stream must deliver this much in each [`PACE_INTERVAL`]. TCP only saves CPU time, which does
 /// not matter at lower rates, so falling back to QUIC is harmless even if the bottleneck is a disk.
 const PACE_BYTES: usize = 16 << 20;
 const PACE_INTERVAL: Duration = Duration::from_secs(5);
-/// The time for which a link does not try TCP after a failure.
+/// How long a link avoids TCP after a failure.
 const PAUSE: Duration = Duration::from_secs(300);
 /// A path is lossy if QUIC has lost more than this share of at least [`PACKETS_MIN`] packets.
 const LOSS_PERCENT_MAX: u64 = 2;
@@ -370,7 +374,7 @@ mod tests {
             authority.issue(&Peer { role, site, name }).unwrap()
         });
         let mut listener = listen(([127, 0, 0, 1], 0).into(), &master, &[Role::Worker]).unwrap();
-        let near = dial(
+        let dialer_link = dial(
             listener.local_address(),
             &worker,
             LinkKind::Bulk,
@@ -378,14 +382,14 @@ mod tests {
         )
         .await
         .unwrap();
-        let far = listener.accept().await.unwrap();
+        let listener_link = listener.accept().await.unwrap();
 
         for (credentials, token, is_accepted) in
             [(&other, 1, false), (&worker, 2, false), (&worker, 1, true)]
         {
-            let _expected = ExpectedStream::register([1; 32], Arc::clone(&far.keys));
+            let _expected = ExpectedStream::register([1; 32], Arc::clone(&listener_link.keys));
             assert_eq!(
-                near.dial_stream(credentials, [token; 32]).await.is_ok(),
+                dialer_link.dial_stream(credentials, [token; 32]).await.is_ok(),
                 is_accepted
             );
         }

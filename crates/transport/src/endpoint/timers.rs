@@ -1,4 +1,4 @@
-//! Timers for quinn that wake an idle process as seldom as possible.
+//! Timers for quinn that wake an idle process as rarely as possible.
 
 use std::io;
 use std::net::UdpSocket;
@@ -12,7 +12,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::runtime::round_up;
 
-/// Tokio, with keep-alives and other long timers rounded up by at most 64 ms.
+/// A wrapper around quinn's tokio runtime that rounds long timers, such as keep-alives, up by at
+/// most 64 ms so that they fire together.
 #[derive(Debug)]
 pub(super) struct CoarseTimers;
 
@@ -20,8 +21,8 @@ pub(super) struct CoarseTimers;
 struct CoarseTimer(Pin<Box<Sleep>>);
 
 impl Runtime for CoarseTimers {
-    fn new_timer(&self, at: std::time::Instant) -> Pin<Box<dyn AsyncTimer>> {
-        Box::pin(CoarseTimer(Box::pin(sleep_until(at.into()))))
+    fn new_timer(&self, deadline: std::time::Instant) -> Pin<Box<dyn AsyncTimer>> {
+        Box::pin(CoarseTimer(Box::pin(sleep_until(deadline.into()))))
     }
 
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
@@ -34,13 +35,14 @@ impl Runtime for CoarseTimers {
 }
 
 impl AsyncTimer for CoarseTimer {
-    fn reset(mut self: Pin<&mut Self>, at: std::time::Instant) {
-        let at = Instant::from(at);
-        if at - Instant::now() < Duration::from_secs(1) {
-            self.0.as_mut().reset(at);
+    fn reset(mut self: Pin<&mut Self>, deadline: std::time::Instant) {
+        let deadline = Instant::from(deadline);
+        if deadline - Instant::now() < Duration::from_secs(1) {
+            self.0.as_mut().reset(deadline);
         } else {
-            // A timer that is merely postponed would still wake the process at its old deadline.
-            self.0.set(sleep_until(round_up(at, 64)));
+            // Replace the timer instead of resetting it, because a postponed tokio timer still
+            // wakes the process at its old deadline.
+            self.0.set(sleep_until(round_up(deadline, 64)));
         }
     }
 

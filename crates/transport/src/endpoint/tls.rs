@@ -1,7 +1,8 @@
 //! TLS 1.3 configuration: mutual certificates, no early data and no resumption.
 //!
-//! Certificates and authorities are looked up at each handshake, because both change while a
-//! process runs.
+//! Certificates and authorities are looked up at each handshake, because both can change while a
+//! process runs. An applicant, a host that is requesting a certificate, may complete a handshake
+//! without one from the authority.
 
 use std::sync::Arc;
 
@@ -24,13 +25,15 @@ use tokio_rustls::{Connect, TlsAcceptor, TlsConnector};
 use super::{CERTIFICATES_ALPN, EndpointError, LinkKind, tcp_streams, tunnel};
 use crate::identity::{Credentials, SERVER_NAME, TrustedKeys, is_applicant};
 
-/// Creates a QUIC server that requires client certificates of our authority.
+/// Returns a QUIC server configuration that requires client certificates from the federation's
+/// authority.
 pub(super) fn server(credentials: &Credentials) -> Result<Arc<QuicServerConfig>, EndpointError> {
     let config = QuicServerConfig::try_from(server_config(credentials)?)?;
     Ok(Arc::new(config))
 }
 
-/// Creates a QUIC client that presents its certificate and accepts servers of our authority.
+/// Returns a QUIC client configuration that presents this process's certificate and verifies the
+/// server's.
 pub(super) fn client(
     credentials: &Credentials,
     kind: LinkKind,
@@ -46,7 +49,8 @@ pub fn server_config(credentials: &Credentials) -> Result<ServerConfig, Endpoint
         .with_client_cert_verifier(Arc::new(ClientVerifier(Arc::clone(credentials.trusted()))))
         .with_cert_resolver(Arc::new(OwnCertificate(credentials.clone())));
     config.alpn_protocols = LinkKind::ALL.map(LinkKind::alpn).concat();
-    // Early data can be replayed, and a resumed session would outlive the certificate it began with.
+    // Disable early data, which can be replayed, and resumption, which would let a session outlive
+    // its certificate.
     config.max_early_data_size = 0;
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -75,17 +79,18 @@ pub fn client_config(
     Ok(config)
 }
 
-/// A TLS stream. Until it carries a large file, its read buffer has one byte, so reads bypass it.
+/// A TLS stream over TCP. The read buffer starts at one byte, which effectively disables it, and is
+/// enlarged only for file transfers.
 pub(super) type TlsOverTcp = tokio_rustls::TlsStream<BufReader<TcpStream>>;
 
-/// Returns the acceptor for the TCP port, which serves tunnels and the streams of large files.
+/// Returns the TLS acceptor for the TCP port, which serves both tunnels and file streams.
 pub(super) fn acceptor(credentials: &Credentials) -> Result<TlsAcceptor, EndpointError> {
     let mut config = server_config(credentials)?;
     config.alpn_protocols = vec![tunnel::ALPN.to_vec(), tcp_streams::ALPN.to_vec()];
     Ok(Arc::new(config).into())
 }
 
-/// Begins the handshake of a client on a TCP connection.
+/// Starts a client handshake on a TCP connection.
 pub(super) fn connect(
     credentials: &Credentials,
     kind: LinkKind,
@@ -100,7 +105,7 @@ pub(super) fn connect(
 
 /// Prepares a TCP connection for a handshake.
 pub(super) fn prepare_socket(socket: TcpStream) -> BufReader<TcpStream> {
-    // This fails only for a closed connection, which the handshake reports.
+    // Ignore the error. It only occurs on a closed connection, which the handshake then reports.
     socket.set_nodelay(true).ok();
     BufReader::with_capacity(1, socket)
 }
@@ -109,7 +114,8 @@ pub(super) fn prepare_socket(socket: TcpStream) -> BufReader<TcpStream> {
 /// process-wide default.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
-    // AES-128 is as strong as the keys of the handshake, and a quarter faster than AES-256.
+    // Prefer AES-128, which is as strong as the handshake's keys and about 25 % faster than
+    // AES-256.
     let preferred = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider
         .cipher_suites
@@ -124,11 +130,12 @@ struct OwnCertificate(Credentials);
 impl ResolvesServerCert for OwnCertificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let certificate = self.0.certificate();
-        // A host that requests a certificate may not know the authority yet.
+        // Include the authority's certificate for protocols that an applicant may use, because it
+        // may not know the authority yet.
         let protocols = [CERTIFICATES_ALPN, tunnel::ALPN];
-        let is_introduced = { hello.alpn() }
-            .is_some_and(|mut wanted| wanted.any(|protocol| protocols.contains(&protocol)));
-        Some(if is_introduced {
+        let needs_authority = { hello.alpn() }
+            .is_some_and(|mut offered| offered.any(|protocol| protocols.contains(&protocol)));
+        Some(if needs_authority {
             Arc::clone(&certificate.introduced)
         } else {
             Arc::clone(&certificate.certified)
@@ -165,7 +172,8 @@ impl ClientCertVerifier for ClientVerifier {
         _intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // An applicant's certificate identifies no peer, so `PeerPolicy` never admits it to a link.
+        // Accepting an applicant is safe: its certificate identifies no peer, so `PeerPolicy` never
+        // admits it to a link.
         if is_applicant(end_entity) {
             return Ok(ClientCertVerified::assertion());
         }
@@ -200,7 +208,7 @@ impl ClientCertVerifier for ClientVerifier {
 enum ServerVerifier {
     /// Accepts servers certified by a currently trusted authority.
     Trusted(Arc<TrustedKeys>),
-    /// Accepts servers that present their own authority.
+    /// Accepts any server that is certified by the authority certificate that it presents.
     ///
     /// Only certificate requests use this mode. Replies are signed by the authority that the
     /// applicant expects, so an impostor could only withhold them.
@@ -216,7 +224,7 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let known = match self {
+        let verifiers = match self {
             ServerVerifier::Trusted(trusted) => trusted.known(),
             ServerVerifier::Introduced => {
                 let unknown = || Error::InvalidCertificate(CertificateError::UnknownIssuer);
@@ -225,7 +233,7 @@ impl ServerCertVerifier for ServerVerifier {
                 TrustedKeys::of(authority).map_err(|_| unknown())?.known()
             }
         };
-        let servers = &known.servers;
+        let servers = &verifiers.servers;
         servers.verify_server_cert(end_entity, &[], server_name, ocsp_response, now)
     }
 

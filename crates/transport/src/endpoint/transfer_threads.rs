@@ -1,5 +1,5 @@
-//! The threads that drive parallel connections and TCP streams, so that fast transfers do not slow
-//! down the event loop.
+//! The threads that drive the extra QUIC connections and TCP streams used for large files, so that
+//! fast transfers do not slow down the event loop.
 //!
 //! The threads start on first use and run until the process exits.
 
@@ -11,7 +11,8 @@ use tokio::runtime::Handle;
 use crate::runtime::{PerProcess, Runtime, limits};
 use crate::tasks::{BoxFuture, Tasks};
 
-/// Returns the number of threads: two, or one on a host whose other cores must hash and write.
+/// Returns the number of transfer threads: two, or one on a host with fewer than four cores, to
+/// leave CPU time for hashing and writing.
 pub fn transfer_threads() -> usize {
     static COUNT: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
     let cores = || thread::available_parallelism().map_or(1, usize::from);
@@ -68,5 +69,6 @@ fn start_thread() -> Option<Handle> {
     sender.send(runtime).ok().map(|()| handle)
 }
 
-/// A head node is shared with other people, and limits the threads of each user.
+/// Maximum number of transfer threads. It is small because head nodes are shared and limit each
+/// user's threads.
 const THREADS_MAX: usize = 2;

@@ -1,5 +1,6 @@
-//! Distributes the list of trusted and revoked keys between processes that have no link. Masters
-//! and catalog replicas request the list from the processes that they know.
+//! Distributes the trust list, the signed and numbered list of trusted authorities and revoked
+//! keys, between processes that have no link to each other. Masters and catalog replicas poll the
+//! processes that they know for it.
 //!
 //! The handshake needs no trusted certificate, because the list itself is signed. The exchange
 //! therefore also works across a key rotation.
@@ -24,7 +25,7 @@ use crate::identity::{Credentials, contacts, keys_of, members};
 use crate::runtime::{key_files, next_tick};
 use crate::tasks::{BoxFuture, Tasks};
 
-/// Exchanges lists with the parents of `credentials` as long as the process runs.
+/// Keeps exchanging trust lists with the parents in `credentials`. Never returns.
 pub fn keep_exchanging(credentials: Credentials) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut tasks = Tasks::new();
@@ -60,16 +61,18 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
         else {
             return;
         };
-        // A foreman receives the list over its links, and queries only to confirm receipt.
+        // A foreman polls rarely: it receives the list over its links, and queries only to confirm
+        // receipt.
         let is_foreman = credentials.peer().role == Role::Foreman;
-        let mut next = Instant::now() + if is_foreman { LONG_INTERVAL } else { INTERVAL };
+        let mut next_poll = Instant::now() + if is_foreman { LONG_INTERVAL } else { INTERVAL };
         if let Ok(link) = connect(address, &anonymous).await {
             let is_answered = compare(&link, &credentials).await.is_some();
             if !is_answered && link.is_closed() {
-                // An earlier release logs each query as an error.
-                next += LONG_INTERVAL;
+                // The peer probably runs an older release, which logs each query as an error, so
+                // poll it rarely.
+                next_poll += LONG_INTERVAL;
             } else if is_answered && !is_foreman {
-                // The peer closes the connection when it has a newer list.
+                // Long poll: the peer closes the connection when it has a newer list.
                 tokio::select! {
                     _ = link.closed() => {}
                     _ = changes.changed() => changes.mark_changed(),
@@ -78,7 +81,7 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
             link.finish(CloseCode::Done).await;
         }
         // Wake early to forward and confirm a new list.
-        timeout_at(next, changes.changed()).await.ok();
+        timeout_at(next_poll, changes.changed()).await.ok();
     }
 }
 
@@ -94,10 +97,10 @@ pub async fn tell(
     for _ in 0..2 {
         let link = connect(address, &anonymous).await.ok()?;
         let number = compare(&link, credentials).await;
-        let told = (link.peer().clone(), link.member_key());
+        let recipient = (link.peer().clone(), link.member_key());
         link.finish(CloseCode::Done).await;
         if number? >= credentials.trusted().number() {
-            return Some(told);
+            return Some(recipient);
         }
     }
     None
@@ -124,18 +127,18 @@ async fn compare(link: &Link, credentials: &Credentials) -> Option<u64> {
 /// Answers a query, and returns how long the peer may wait on this connection for a newer list.
 pub(super) async fn answer(
     connection: &Connection,
-    mut sending: SendStream,
-    own: &Credentials,
+    mut send_stream: SendStream,
+    credentials: &Credentials,
     query: TrustQuery,
-    lists: &Semaphore,
+    list_permits: &Semaphore,
 ) -> Option<Duration> {
-    let (trusted, certificate) = (own.trusted(), query.certificate.into());
+    let (trusted, certificate) = (credentials.trusted(), query.certificate.into());
     let on_disk = Arc::clone(trusted);
     key_files::run_briefly(move || on_disk.reread()).await;
     let has_key = chain_of(connection)
         .first()
-        .is_some_and(|shown| keys_of(shown).first() == keys_of(&certificate).first());
-    let member = check_signer(trusted, own.federation(), &certificate)
+        .is_some_and(|presented| keys_of(presented).first() == keys_of(&certificate).first());
+    let member = check_signer(trusted, credentials.federation(), &certificate)
         .ok()
         .filter(|_| has_key);
     let number = trusted.number();
@@ -143,18 +146,19 @@ pub(super) async fn answer(
         // Remember the authority's address, so that certificate requests reach it even after a
         // move.
         if let (Some(port), 1) = (query.authority_port, keys.len()) {
-            own.add_parent(SocketAddr::new(
+            credentials.add_parent(SocketAddr::new(
                 connection.remote_address().ip().to_canonical(),
                 port,
             ));
         }
         if let Some(key) = keys.get(1) {
-            contacts::note(own, *key, connection.remote_address().ip());
+            contacts::note(credentials, *key, connection.remote_address().ip());
         }
-        if let (Some(dir), Some(key)) = (own.authority_dir(), keys.get(1).copied())
+        if let (Some(dir), Some(key)) = (credentials.authority_dir(), keys.get(1).copied())
             && query.number >= number
         {
-            // Without the record, the member is listed as not confirmed.
+            // Record that the member has the current list. If that fails, it just stays listed as
+            // unconfirmed.
             key_files::run_briefly(move || members::confirm(&dir, &key, number).ok()).await;
         }
     }
@@ -162,24 +166,25 @@ pub(super) async fn answer(
         .signed()
         .filter(|_| member.is_some() && query.number < number);
     write(
-        &mut sending,
+        &mut send_stream,
         &postcard::to_stdvec(&TrustReply { number, trust }).ok()?,
     )
     .await?;
     if query.number > number {
-        let (mut sending, mut receiving) = connection.accept_bi().await.ok()?;
-        let _permit = lists.acquire().await;
+        let (mut send_stream, mut recv_stream) = connection.accept_bi().await.ok()?;
+        let _permit = list_permits.acquire().await;
         trusted.learn(&decode(
-            &read(&mut receiving, CERTIFICATE_MESSAGE_BYTES_MAX).await?,
+            &read(&mut recv_stream, CERTIFICATE_MESSAGE_BYTES_MAX).await?,
         )?);
-        write(&mut sending, &[]).await?;
+        write(&mut send_stream, &[]).await?;
     }
     Some(if member.is_some() { HOLD_MAX } else { INTERVAL })
 }
 
-/// The minimum time between two queries. A list propagates over three hops within ten seconds.
+/// Minimum interval between queries, short enough for a list to travel three hops within ten
+/// seconds.
 const INTERVAL: Duration = Duration::from_secs(3);
 const LONG_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The longest time for which a member waits for a newer list before it asks again.
+/// Maximum duration of a member's long poll.
 const HOLD_MAX: Duration = Duration::from_secs(120);

@@ -1,4 +1,7 @@
-//! All parameters of the transport, with their reasons.
+//! QUIC transport parameters, and the reasons for their values.
+//!
+//! A bulk connection carries files. A parallel connection is an additional bulk connection on a
+//! fast path.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, OnceLock};
@@ -16,23 +19,24 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::congestion::AdaptiveCongestion;
 use super::{EndpointError, LinkKind};
 
-/// Timeout of a handshake. It takes two round trips; ten seconds allow for ten losses in a row and limit what a silent
-/// peer can occupy.
+/// Time limit for a handshake, which normally takes two round trips. Ten seconds allow for ten
+/// consecutive losses, and bound how long a silent peer ties up resources.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent handshakes.
 ///
-/// Each takes less than a millisecond of CPU time, so this is one second of work. A silent peer
-/// holds its place for at most [`HANDSHAKE_TIMEOUT`].
+/// Each takes less than a millisecond of CPU time, so this is about one second of work. A silent
+/// peer counts towards the limit for at most [`HANDSHAKE_TIMEOUT`].
 pub(super) const HANDSHAKES_MAX: usize = 1_024;
 
-/// The time after which a silent peer counts as lost. The timeout begins with the first keep-alive that is not answered, so with
-/// `limits::WORKER_GRACE` a silent worker's tasks are leased again after 18 to 20 s.
+/// How long a peer may be silent before it counts as lost. The timeout starts at the first
+/// unanswered keep-alive. Together with `limits::WORKER_GRACE`, a silent worker's tasks are leased
+/// again after 18 to 20 s.
 const IDLE_TIMEOUT_MS: u32 = 12_000;
 /// The number of keep-alives per idle timeout. A restarted parent answers the first keep-alive with
 /// a stateless reset, so its children reconnect within two seconds.
 const KEEP_ALIVES: u32 = 6;
-/// The keep-alive interval of commands, short because a user is waiting for the command to notice a
-/// restarted master.
+/// Keep-alive interval for user commands. It is short so that a command quickly notices a restarted
+/// master while the user waits.
 const COMMAND_KEEP_ALIVE: Duration = Duration::from_millis(300);
 /// The round-trip time assumed before the first measurement. A lost first packet is resent after
 /// three round trips, so the default of a third of a second would delay every peer that dials a
@@ -46,16 +50,16 @@ const ACK_DELAY: Duration = Duration::from_millis(2);
 pub(super) const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// The receive window of one connection: eight full streams.
 pub(super) const WINDOW_BYTES: u32 = 8 * STREAM_WINDOW_BYTES;
-/// The rate at which a path gets parallel connections. A slower transfer uses less than a twentieth
-/// of a core.
+/// The transfer rate above which a path gets parallel connections. A slower transfer uses less than
+/// 5 % of a core.
 pub const FAST_BYTES_PER_S: u64 = 16_000_000;
 /// Packets per acknowledgement on a parallel connection. One acknowledgement costs as much as ten
 /// data packets.
 const PARALLEL_ACK_PACKETS: u32 = 32;
 /// A loopback address that uses the packet sizes of a real network, for benchmarks and tests.
 pub const SIMULATED_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
-/// An address of this host that never counts as distant, for tests. On a busy host, the measured
-/// round-trip time of a new connection can be as long as between two campuses.
+/// A loopback address that never counts as distant, for tests. They need it because on a busy host,
+/// a new connection's measured round-trip time can look like a wide-area link's.
 pub const NEARBY_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 2);
 /// The requested socket buffer size. The default of 208 KiB drops packets even on loopback. The
 /// kernel may grant less.
@@ -65,14 +69,16 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// Half are for large files. The other half are for small files and requests, which must not wait
 /// behind large files. Each stream costs memory even when unused.
 pub(super) const BULK_STREAMS: u32 = 32;
-/// Largest UDP payload on a network: Ethernet's 1 500 bytes without headers and a tunnel.
+/// Largest UDP payload on a network: Ethernet's 1,500 bytes minus the overhead of headers and
+/// tunnelling.
 const GENERAL_MTU_BYTES: u16 = 1_452;
-/// Largest UDP payload within one host, and on networks with jumbo frames. A transfer costs time per packet, so larger packets are faster.
+/// Largest UDP payload on loopback and on networks with jumbo frames. Larger packets are faster,
+/// because the cost is mostly per packet.
 const LOOPBACK_MTU_BYTES: u16 = 6_500;
 /// The largest UDP payload accepted, slightly above [`LOOPBACK_MTU_BYTES`].
 const LOOPBACK_RECEIVE_BYTES: u16 = 6_600;
 
-/// The transport passes up to ten packets to the system at once, which together must fit a UDP datagram.
+/// quinn sends up to ten packets per system call, and together they must fit in one UDP datagram.
 const _: () = assert!(
     LOOPBACK_MTU_BYTES as u32 * 10 <= 65_507,
     "a batch of packets fits one system call"
@@ -92,12 +98,12 @@ const _: () = assert!(
 
 /// Returns the idle timeout in milliseconds: [`IDLE_TIMEOUT_MS`], or the value of the environment variable `MUSTER_IDLE_TIMEOUT_MS`.
 ///
-/// The variable is for tests that lose connections on purpose, so that they need not wait. It is not in the manual.
+/// The variable is undocumented. It lets tests that drop connections on purpose finish sooner.
 fn idle_timeout_ms() -> u32 {
     static MS: OnceLock<u32> = OnceLock::new();
     *MS.get_or_init(|| {
-        let set = std::env::var("MUSTER_IDLE_TIMEOUT_MS").ok();
-        set.and_then(|text| text.parse().ok())
+        let value = std::env::var("MUSTER_IDLE_TIMEOUT_MS").ok();
+        value.and_then(|text| text.parse().ok())
             .unwrap_or(IDLE_TIMEOUT_MS)
     })
 }
@@ -107,7 +113,7 @@ pub fn link_timeout() -> muster_proto::Span {
     muster_proto::Span::millis(idle_timeout_ms().into())
 }
 
-/// How often an idle connection of a daemon sends something that the peer acknowledges.
+/// Returns the keep-alive interval for a daemon's connections.
 pub(super) fn keep_alive_interval() -> Duration {
     Duration::from_millis(idle_timeout_ms().into()) / KEEP_ALIVES
 }
@@ -139,7 +145,7 @@ pub(super) struct Streams {
     pub(super) unidirectional: VarInt,
 }
 
-/// The streams that a dialer may open.
+/// Returns how many streams a dialer may open.
 pub(super) fn streams_from_dialer(kind: LinkKind) -> Streams {
     match kind {
         LinkKind::Control | LinkKind::Certificates => streams(1, 0),
@@ -148,7 +154,7 @@ pub(super) fn streams_from_dialer(kind: LinkKind) -> Streams {
     }
 }
 
-/// The streams that a listener may open: no control stream, which the dialer opens.
+/// Returns how many streams a listener may open. It opens streams only on bulk connections.
 pub(super) fn streams_from_listener(kind: LinkKind) -> Streams {
     match kind {
         LinkKind::Control | LinkKind::Certificates | LinkKind::Copies => streams(0, 0),
@@ -163,15 +169,16 @@ fn streams(bidirectional: u32, unidirectional: u32) -> Streams {
     }
 }
 
-/// Returns the transport's parameters for a connection of a process of `role` whose peer may open `streams`.
+/// Returns the default transport configuration. `role` is this process's role, and `streams` limits
+/// the peer.
 pub(super) fn transport(role: Role, route: Route, streams: Streams) -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
     acks.max_ack_delay(Some(ACK_DELAY));
     let idle = idle_timeout_ms();
-    let usual = keep_alive_interval();
+    let daemon_interval = keep_alive_interval();
     let keep_alive = match role {
-        Role::User | Role::Submitter | Role::Observer => usual.min(COMMAND_KEEP_ALIVE),
-        Role::Master | Role::Foreman | Role::Worker | Role::Catalog => usual,
+        Role::User | Role::Submitter | Role::Observer => daemon_interval.min(COMMAND_KEEP_ALIVE),
+        Role::Master | Role::Foreman | Role::Worker | Role::Catalog => daemon_interval,
     };
     let mut config = TransportConfig::default();
     config
@@ -192,7 +199,8 @@ pub(super) fn transport(role: Role, route: Route, streams: Streams) -> Transport
             mtu.upper_bound(GENERAL_MTU_BYTES);
             config.mtu_discovery_config(Some(mtu));
         }
-        // The MTU is known, and discovery would account for a quarter of a connection's cost.
+        // Skip MTU discovery: the MTU is known, and discovery would account for a quarter of a
+        // connection's cost.
         Route::Loopback => {
             config
                 .initial_mtu(LOOPBACK_MTU_BYTES)
@@ -211,7 +219,7 @@ fn parallel_transport(role: Role, route: Route, streams: Streams) -> TransportCo
     let known_bytes_per_s = FAST_BYTES_PER_S / 2;
     config
         .ack_frequency_config(Some(acks))
-        // Send one segment after another, so that each reader is woken less often.
+        // Finish one stream before starting the next, so that each reader is woken less often.
         .send_fairness(false)
         .congestion_controller_factory(Arc::new(AdaptiveCongestion { known_bytes_per_s }));
     if route == Route::General {
@@ -268,7 +276,8 @@ impl Profile {
     }
 }
 
-/// Whether this host's route to `address` has jumbo frames. Otherwise the peer need not probe for them.
+/// Returns whether this host's route to `address` supports jumbo frames. If not, the peer need not
+/// probe for them.
 pub(super) fn has_jumbo_frames(local: SocketAddr, address: SocketAddr) -> bool {
     let mtu = || -> std::io::Result<u32> {
         let socket = UdpSocket::bind(local)?;
@@ -294,15 +303,15 @@ pub(super) fn endpoint(
     config: EndpointConfig,
     server: Option<ServerConfig>,
 ) -> Result<Endpoint, EndpointError> {
-    let failed = |source| EndpointError::Socket { address, source };
-    let socket = socket(address).map_err(failed)?;
+    let to_error = |source| EndpointError::Socket { address, source };
+    let socket = socket(address).map_err(to_error)?;
     Endpoint::new(
         config,
         server,
         socket.into(),
         Arc::new(super::timers::CoarseTimers),
     )
-    .map_err(failed)
+    .map_err(to_error)
 }
 
 fn socket(address: SocketAddr) -> std::io::Result<Socket> {
@@ -312,7 +321,7 @@ fn socket(address: SocketAddr) -> std::io::Result<Socket> {
         Some(Protocol::UDP),
     )?;
     if address.is_ipv6() {
-        // Listening on all interfaces includes IPv4, regardless of the host's default.
+        // Accept IPv4 too, regardless of the host's default.
         socket.set_only_v6(false)?;
     }
     socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;

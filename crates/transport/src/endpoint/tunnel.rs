@@ -1,4 +1,4 @@
-//! QUIC packets in a TLS stream over TCP, for networks that block UDP.
+//! Tunnels QUIC packets through a TLS stream over TCP, for networks that block UDP.
 //!
 //! Each TCP connection carries one QUIC connection. The tunnel replaces the UDP socket, so links
 //! and streams work as they do over UDP. The listener first sends a version byte. After that, each
@@ -37,7 +37,8 @@ const READ_BYTES: usize = 16 << 10;
 /// The size of a packet's length prefix.
 const LENGTH_BYTES: usize = 2;
 
-/// Creates an endpoint for the one connection that a stream carries. `remote` is the peer's address, also behind a proxy.
+/// Creates a QUIC endpoint for the single connection that `stream` carries. `remote` is the peer's
+/// real address, even if the stream goes through a proxy.
 pub(super) fn endpoint(
     stream: TlsOverTcp,
     remote: SocketAddr,
@@ -47,7 +48,8 @@ pub(super) fn endpoint(
     allow_large_packets(&mut config);
     let (tcp, _) = stream.get_ref();
     let mut local = tcp.get_ref().local_addr()?;
-    // quinn refuses an IPv6 peer on an IPv4 socket, but a proxy or relay can connect the two.
+    // Report an IPv6 local address, because quinn refuses an IPv6 peer on an IPv4 socket even
+    // though a proxy or relay can connect the two.
     if remote.is_ipv6() && local.is_ipv4() {
         local.set_ip(std::net::Ipv6Addr::UNSPECIFIED.into());
     }
@@ -97,7 +99,7 @@ impl Tunnel {
         let driver = self.driver.clone();
         let mut context = Context::from_waker(&driver);
         let mut sent = 0;
-        let is_ready = loop {
+        let flush_result = loop {
             let Some(rest) = self.unsent.get(sent..).filter(|rest| !rest.is_empty()) else {
                 break Pin::new(&mut self.stream).poll_flush(&mut context)?;
             };
@@ -107,22 +109,22 @@ impl Tunnel {
             }
         };
         self.unsent.drain(..sent);
-        if is_ready.is_ready() || self.unsent.len() < UNSENT_BYTES_MAX {
+        if flush_result.is_ready() || self.unsent.len() < UNSENT_BYTES_MAX {
             self.senders.drain(..).for_each(Waker::wake);
         }
         Ok(())
     }
 
-    /// Moves received packets into the buffers. Returns their number.
+    /// Moves complete packets from `received` into `buffers`, and returns how many were moved.
     fn take_packets(
         &mut self,
         remote: SocketAddr,
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> usize {
-        let (mut taken, mut count) = (0, 0);
+        let (mut consumed, mut count) = (0, 0);
         for (buffer, meta) in buffers.iter_mut().zip(meta) {
-            let rest = self.received.get(taken..).unwrap_or_default();
+            let rest = self.received.get(consumed..).unwrap_or_default();
             let Some((length, rest)) = rest.split_first_chunk::<LENGTH_BYTES>() else {
                 break;
             };
@@ -130,20 +132,20 @@ impl Tunnel {
             let Some(packet) = rest.get(..length) else {
                 break;
             };
-            taken += LENGTH_BYTES + length;
-            // An oversized packet is truncated, so QUIC discards it.
-            let kept = length.min(buffer.len());
-            buffer[..kept].copy_from_slice(&packet[..kept]);
+            consumed += LENGTH_BYTES + length;
+            // Truncate an oversized packet, which makes QUIC discard it.
+            let copied = length.min(buffer.len());
+            buffer[..copied].copy_from_slice(&packet[..copied]);
             *meta = RecvMeta {
                 addr: remote,
-                len: kept,
-                stride: kept.max(1),
+                len: copied,
+                stride: copied.max(1),
                 ecn: None,
                 dst_ip: None,
             };
             count += 1;
         }
-        self.received.drain(..taken);
+        self.received.drain(..consumed);
         count
     }
 
@@ -180,7 +182,7 @@ impl AsyncUdpSocket for TunnelSocket {
         tunnel.unsent.extend_from_slice(&length.to_be_bytes());
         tunnel.unsent.extend_from_slice(transmit.contents);
         if tunnel.flush().is_err() {
-            // The driver gets the same error, and closes the connection.
+            // Wake the receiving task, which then hits the same error and closes the connection.
             tunnel.driver.wake_by_ref();
         }
         Ok(())
@@ -231,8 +233,8 @@ impl UdpPoller for WritablePoller {
     }
 }
 
-/// Tokio with logging disabled, because quinn logs an error when its socket closes, which is normal
-/// for a tunnel.
+/// A quinn runtime with logging disabled, because quinn logs an error when its socket closes, which
+/// is normal for a tunnel.
 #[derive(Debug)]
 struct QuietRuntime;
 

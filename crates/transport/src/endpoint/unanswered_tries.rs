@@ -1,4 +1,5 @@
-//! Tracks the addresses that do not answer over UDP.
+//! Remembers how each address answered earlier dials, to decide how soon a dial over UDP also tries
+//! TCP.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,20 +8,20 @@ use std::time::Duration;
 
 use muster_proto::{Peer, Role};
 
-/// The time after which TCP is tried as well, for an address that has never answered.
+/// The delay before also trying TCP, for an address that has never answered.
 const FIRST_TCP_DELAY: Duration = Duration::from_millis(200);
 /// How long an open tunnel waits for the answer to a final UDP probe, in addition to the tunnel's
 /// set-up time.
 pub(super) const UDP_PROBE_TIME: Duration = Duration::from_millis(100);
-/// The number of failed attempts before TCP is tried for an address that has answered over UDP
-/// before. Until then, a restart is more likely than a new firewall, and thousands of workers would
-/// all dial twice.
+/// Number of failed attempts before TCP is tried for an address that has answered over UDP before.
+/// At first a restart is more likely than a new firewall, and trying TCP would make thousands of
+/// workers dial twice.
 const UDP_TRIES: u32 = 3;
 /// The delay before also trying TCP, for an address that has answered over UDP before.
 pub(crate) const TCP_DELAY: Duration = Duration::from_secs(1);
 /// The delay before also trying TCP, for an address that was last reached over TCP.
 pub(super) const KNOWN_TCP_DELAY: Duration = Duration::from_millis(50);
-/// The number of addresses remembered. A full map is cleared, which only slows down the next
+/// Maximum number of addresses to remember. A full map is cleared, which only slows down the next
 /// attempts.
 const ADDRESSES_MAX: usize = 10_000;
 
@@ -53,8 +54,8 @@ pub(super) enum Reached {
 impl UnansweredTries {
     /// Returns the delay before also trying TCP, or `None` if UDP has not failed often enough.
     pub(super) fn tcp_delay(&self, address: SocketAddr) -> Option<Duration> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match known.get(&address) {
+        let history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match history.get(&address) {
             None => Some(FIRST_TCP_DELAY),
             Some(&u32::MAX) => Some(KNOWN_TCP_DELAY),
             Some(tries) => (*tries >= UDP_TRIES).then_some(TCP_DELAY),
@@ -62,16 +63,16 @@ impl UnansweredTries {
     }
 
     /// Records the result of a dial attempt.
-    pub(super) fn note(&self, address: SocketAddr, reached: Reached) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.len() >= ADDRESSES_MAX {
-            known.clear();
+    pub(super) fn note(&self, address: SocketAddr, outcome: Reached) {
+        let mut history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if history.len() >= ADDRESSES_MAX {
+            history.clear();
         }
-        match reached {
-            Reached::ByUdp => drop(known.insert(address, 0)),
-            Reached::ByTcp => drop(known.insert(address, u32::MAX)),
+        match outcome {
+            Reached::ByUdp => drop(history.insert(address, 0)),
+            Reached::ByTcp => drop(history.insert(address, u32::MAX)),
             Reached::Not => {
-                known
+                history
                     .entry(address)
                     .and_modify(|tries| *tries = tries.saturating_add(1));
             }
@@ -85,21 +86,21 @@ mod tests {
 
     #[test]
     fn tcp_is_tried_when_udp_has_failed_several_times() {
-        let known = UnansweredTries(Mutex::new(BTreeMap::new()));
+        let history = UnansweredTries(Mutex::new(BTreeMap::new()));
         let address = SocketAddr::from(([127, 0, 0, 1], 9_123));
-        known.note(address, Reached::Not);
-        assert_eq!(known.tcp_delay(address), Some(FIRST_TCP_DELAY));
-        known.note(address, Reached::ByUdp);
-        let delays = [Reached::Not; 3].map(|reached| {
-            let delay = known.tcp_delay(address);
-            known.note(address, reached);
+        history.note(address, Reached::Not);
+        assert_eq!(history.tcp_delay(address), Some(FIRST_TCP_DELAY));
+        history.note(address, Reached::ByUdp);
+        let delays = [Reached::Not; 3].map(|outcome| {
+            let delay = history.tcp_delay(address);
+            history.note(address, outcome);
             delay
         });
         assert_eq!(delays, [None; 3]);
-        assert_eq!(known.tcp_delay(address), Some(TCP_DELAY));
-        known.note(address, Reached::ByTcp);
-        assert_eq!(known.tcp_delay(address), Some(KNOWN_TCP_DELAY));
-        known.note(address, Reached::ByUdp);
-        assert_eq!(known.tcp_delay(address), None);
+        assert_eq!(history.tcp_delay(address), Some(TCP_DELAY));
+        history.note(address, Reached::ByTcp);
+        assert_eq!(history.tcp_delay(address), Some(KNOWN_TCP_DELAY));
+        history.note(address, Reached::ByUdp);
+        assert_eq!(history.tcp_delay(address), None);
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::congestion::LONG_RTT_MIN;
 use super::tuning::{BULK_STREAMS, STREAM_WINDOW_BYTES, WINDOW_BYTES};
 
-/// The windows of one connection, in both directions.
+/// The send and receive windows of one connection.
 #[derive(Debug)]
 pub struct PathWindow {
     connection: Connection,
@@ -27,12 +27,12 @@ pub struct PathWindow {
 
 #[derive(Debug)]
 struct WindowState {
-    /// The bytes that may be requested at once.
+    /// How many bytes may be outstanding at once.
     target: u64,
     measured_at: Instant,
     /// The total bytes received at `measured_at`.
     measured_bytes: u64,
-    /// Bytes that are requested and have not arrived.
+    /// Bytes that have been requested but not yet consumed.
     awaited: u64,
     /// The total size of the responses still being received.
     requested: u64,
@@ -88,8 +88,8 @@ impl PathWindow {
         if rtt >= LONG_RTT_MIN && elapsed >= (rtt / 2).max(MEASURED_TIME_MIN) {
             let received = self.connection.stats().udp_rx.bytes;
             let arrived = received - std::mem::replace(&mut state.measured_bytes, received);
-            let wanted = (3.0 * arrived as f64 * rtt.div_duration_f64(elapsed)) as u64;
-            state.target = wanted
+            let desired = (3.0 * arrived as f64 * rtt.div_duration_f64(elapsed)) as u64;
+            state.target = desired
                 .max(state.target * 7 / 8)
                 .clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
             state.measured_at += elapsed;
@@ -148,8 +148,8 @@ impl PathWindow {
         let former_excess = excess(state.requested);
         change(&mut state);
         if excess(state.requested) != former_excess {
-            // Make all responses fit, so that unread responses cannot block the response being
-            // read.
+            // Grow the window to fit all requested responses, so that unread responses cannot block
+            // the one being read.
             let bytes = u64::from(WINDOW_BYTES) + excess(state.requested);
             self.connection
                 .set_receive_window(VarInt::from_u64(bytes).unwrap_or(VarInt::MAX));
@@ -168,14 +168,15 @@ impl PathWindow {
         CHARGED_BYTES.fetch_sub(std::mem::replace(&mut state.charged, charged), Relaxed);
     }
 
-    fn needed_send_window(&self, answered: u64) -> u64 {
-        if answered <= WINDOW_BYTES_MIN || self.connection.min_rtt() < LONG_RTT_MIN {
+    fn needed_send_window(&self, sending_bytes: u64) -> u64 {
+        if sending_bytes <= WINDOW_BYTES_MIN || self.connection.min_rtt() < LONG_RTT_MIN {
             return WINDOW_BYTES_MIN;
         }
-        // On a slow path, a stream that had to wait for buffer space would appear to have stalled.
+        // Keep a generous minimum, because on a slow path a stream that had to wait for buffer
+        // space would appear to have stalled.
         let needed = (2 * self.connection.stats().path.cwnd).max(4 * WINDOW_BYTES_MIN);
         needed
-            .min(answered + WINDOW_BYTES_MIN)
+            .min(sending_bytes + WINDOW_BYTES_MIN)
             .min(WINDOW_BYTES_MAX)
     }
 
@@ -219,7 +220,7 @@ fn free_budget() -> u64 {
     WINDOW_BUDGET_BYTES.saturating_sub(CHARGED_BYTES.load(Relaxed))
 }
 
-/// The used part of the budget.
+/// How much of the process-wide budget is in use.
 static CHARGED_BYTES: AtomicU64 = AtomicU64::new(0);
-/// The shortest time over which a rate is measured.
+/// Minimum interval over which the receive rate is measured.
 const MEASURED_TIME_MIN: Duration = Duration::from_millis(20);

@@ -1,4 +1,5 @@
-//! A backup of an authority: its key, its members and its list of revoked keys, in one file.
+//! Backs up and restores a federation's certificate authority. One file holds its key, its members'
+//! certificates and its trust list, which includes the revoked keys.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +19,7 @@ struct Backup {
     key: String,
     /// The signed trust list in hexadecimal, if any.
     trust: Option<String>,
-    /// The certificates of the members, by their keys.
+    /// The members' certificates, keyed by key digest.
     members: BTreeMap<String, String>,
     /// The hash of `key`, `trust` and `members`.
     check: String,
@@ -40,7 +41,8 @@ pub struct BackupSummary {
 }
 
 impl Authority {
-    /// Writes a backup that only this user can read. It replaces an earlier backup, and no other file.
+    /// Writes a backup that only this user can read. Overwrites an earlier backup, but no other
+    /// kind of file.
     ///
     /// # Errors
     /// Fails if `path` is a non-empty file that is not a backup. Also fails on an IO error.
@@ -93,11 +95,11 @@ impl Authority {
 }
 
 /// Restores the backup `text` into `dir`, keeping any newer state of the same federation. If `dir`
-/// holds other keys, `set_aside` is called first.
+/// holds other keys, first calls `set_aside` to move them away.
 ///
 /// # Errors
-/// Fails if the text is not a backup, is damaged, or predates a key rotation that `dir` knows. Also
-/// fails on an IO error.
+/// Fails if the text is not a backup, is damaged, or predates a key rotation recorded in `dir`.
+/// Also fails on an IO error.
 pub fn restore_backup<E: From<IdentityError>>(
     text: &str,
     dir: &Path,
@@ -107,9 +109,9 @@ pub fn restore_backup<E: From<IdentityError>>(
     let restored = Authority::parse(&backup.key).map_err(IdentityError::Unusable)?;
     let signed = backup.trust.as_deref().and_then(trusted_keys::parse);
     signed.map(|signed| restored.trusted.learn(&signed));
-    let present = key_files::read(&dir.join(KEY_FILE)).ok().flatten();
-    let present = present.and_then(|text| Authority::parse(&text).ok());
-    if present.is_some_and(|authority| authority.federation != restored.federation)
+    let existing = key_files::read(&dir.join(KEY_FILE)).ok().flatten();
+    let existing = existing.and_then(|text| Authority::parse(&text).ok());
+    if existing.is_some_and(|authority| authority.federation != restored.federation)
         || dir.join("identity.pem").exists()
     {
         trusted_keys::load(dir).map(|signed| restored.trusted.learn(&signed));
@@ -122,14 +124,14 @@ pub fn restore_backup<E: From<IdentityError>>(
 
 impl Backup {
     fn parse(text: &str) -> Result<Backup, IdentityError> {
-        let refused = |why: &str| IdentityError::Backup(why.to_owned());
+        let invalid = |message: &str| IdentityError::Backup(message.to_owned());
         let backup: Backup =
             serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|_| {
-                refused(
+                invalid(
                     "the file is not a backup written by `muster key backup`, or it is truncated",
                 )
             })?;
-        let are_keys = backup
+        let has_valid_keys = backup
             .members
             .keys()
             .all(|key| key.parse::<Digest>().is_ok());
@@ -138,12 +140,12 @@ impl Backup {
             .as_ref()
             .is_some_and(|(text, hash)| blake3::hash(text.as_bytes()).to_string() != *hash);
         if backup.schema != SCHEMA {
-            Err(refused(
+            Err(invalid(
                 "this backup was written by a later release of Muster; install that release to \
                  restore it",
             ))
-        } else if backup.check != backup.hash() || !are_keys || has_damaged_sites {
-            Err(refused("this backup is damaged"))
+        } else if backup.check != backup.hash() || !has_valid_keys || has_damaged_sites {
+            Err(invalid("this backup is damaged"))
         } else {
             Ok(backup)
         }

@@ -1,5 +1,5 @@
-//! Records when, and from which address, each member last connected to a daemon on the authority's
-//! host.
+//! Records when, and from which address, each federation member last connected to a daemon on the
+//! certificate authority's host. A member is a host or person that joined with an invitation.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +12,7 @@ use muster_proto::Digest;
 use super::{Credentials, key_files};
 use crate::clock::wall_ms;
 
-/// The last connection of a member.
+/// A member's most recent connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contact {
     /// The member's IP address.
@@ -21,24 +21,25 @@ pub struct Contact {
     pub at_ms: u64,
 }
 
-/// Records a connection from the member with this key, if `own` has access to the authority. The
-/// record is written in the background, at most once a minute per member.
-pub(crate) fn note(own: &Credentials, key: Digest, host: IpAddr) {
+/// Records a connection from the member with this key, if `credentials` have access to the
+/// authority's directory. The record is written in the background, at most once a minute per
+/// member.
+pub(crate) fn note(credentials: &Credentials, key: Digest, host: IpAddr) {
     static NOTED: Mutex<BTreeMap<Digest, Contact>> = Mutex::new(BTreeMap::new());
-    let Some(dir) = own.authority_dir() else {
+    let Some(dir) = credentials.authority_dir() else {
         return;
     };
     let (host, at_ms) = (host.to_canonical(), wall_ms());
-    let mut noted = NOTED.lock().unwrap_or_else(PoisonError::into_inner);
-    if noted
+    let mut recorded = NOTED.lock().unwrap_or_else(PoisonError::into_inner);
+    if recorded
         .get(&key)
         .is_some_and(|last| at_ms.abs_diff(last.at_ms) < INTERVAL_MS)
     {
         return;
     }
-    noted.insert(key, Contact { host, at_ms });
+    recorded.insert(key, Contact { host, at_ms });
     crate::runtime::key_files::pool().try_spawn(move || {
-        // If this fails, the member list shows an earlier contact.
+        // Ignore errors, because the member list then just shows an older contact.
         if dir.join(format!("members/{key}.pem")).exists()
             && key_files::private_dir(&dir.join(DIR)).is_ok()
         {
@@ -51,7 +52,7 @@ pub(crate) fn note(own: &Credentials, key: Digest, host: IpAddr) {
     });
 }
 
-/// Returns the last contact of a member of the authority in `dir`.
+/// Returns the last contact of the member `key`. `dir` is the authority's directory.
 pub(super) fn read(dir: &Path, key: &Digest) -> Option<Contact> {
     let text = fs::read_to_string(dir.join(DIR).join(key.to_string())).ok()?;
     let (host, at_ms) = text.trim().split_once(' ')?;

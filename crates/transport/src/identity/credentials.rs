@@ -1,4 +1,7 @@
 //! A process's credentials: its certificate, its key, and the authorities that it trusts.
+//!
+//! A site's workers can also use one shared certificate. Each worker then adds a self-signed
+//! certificate that carries its name.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -60,7 +63,8 @@ pub(crate) struct Certificate {
 }
 
 impl Credentials {
-    /// Loads what [`Credentials::save`] wrote into `dir`; `None` if there is nothing yet.
+    /// Loads the credentials that [`Credentials::save`] wrote into `dir`, or returns `None` if
+    /// there are none.
     ///
     /// # Errors
     /// Fails if the file or the directory is accessible to others, belongs to another user or is
@@ -97,8 +101,8 @@ impl Credentials {
     /// that order.
     ///
     /// # Errors
-    /// Returns the part that is missing or invalid. Peers check whether the authority signed the
-    /// certificate.
+    /// Fails if a part is missing or invalid. The authority's signature is not checked here; peers
+    /// check it.
     pub fn from_pem(text: &str) -> Result<Credentials, PemError> {
         let certificate = Certificate::parse(text)?;
         let federation = federation_of(&certificate.authority)?;
@@ -126,7 +130,8 @@ impl Credentials {
         }
     }
 
-    /// The text that [`Credentials::from_pem`] reads. It contains the private key.
+    /// Returns the credentials as PEM, including the private key. [`Credentials::from_pem`] parses
+    /// it.
     pub fn to_pem(&self) -> String {
         self.certificate().pem.clone()
     }
@@ -166,20 +171,20 @@ impl Credentials {
 
     /// Returns whether the certificate currently needs renewal or replacement.
     pub fn need(&self) -> Need {
-        let (held, trusted) = (self.certificate_now(), &self.inner.trusted);
+        let (current, trusted) = (self.certificate_now(), &self.inner.trusted);
         let host = self.with_sources(|sources| sources.host_key());
-        let standing = if trusted.revocation(&held.keys).is_some()
-            || !trusted.has_authority(&held.authority)
+        let standing = if trusted.revocation(&current.keys).is_some()
+            || !trusted.has_authority(&current.authority)
         {
             Standing::Refused
-        } else if host.is_some_and(|host| held.keys.get(1).copied() != host) && !held.is_shared {
+        } else if host.is_some_and(|host| current.keys.get(1).copied() != host) && !current.is_shared {
             Standing::OfOtherHost
-        } else if held.authority != trusted.authority() {
+        } else if current.authority != trusted.authority() {
             Standing::Superseded
         } else {
             Standing::Current
         };
-        let (begins_ms, ends_ms) = (held.begins_ms, held.ends_ms);
+        let (begins_ms, ends_ms) = (current.begins_ms, current.ends_ms);
         HeldCertificate {
             begins_ms,
             ends_ms,
@@ -188,19 +193,19 @@ impl Credentials {
         .need(wall_ms())
     }
 
-    /// Whether these are the credentials that the workers of a site share.
+    /// Returns whether these credentials use a site's shared worker certificate.
     pub fn is_shared(&self) -> bool {
         self.certificate_now().is_shared
     }
 
     /// Returns a copy of a site's shared worker credentials that identifies the worker `name`.
     pub(crate) fn named(&self, name: &str) -> Result<Credentials, IdentityError> {
-        let held = self.certificate_now();
+        let current = self.certificate_now();
         let peer = Peer {
             name: name.to_owned(),
             ..self.peer.clone()
         };
-        let certificate = held.with_leaf(held.leaf.clone(), held.authority.clone(), &peer)?;
+        let certificate = current.with_leaf(current.leaf.clone(), current.authority.clone(), &peer)?;
         Ok(Credentials::new(
             peer,
             self.federation.clone(),
@@ -209,7 +214,8 @@ impl Credentials {
         ))
     }
 
-    /// The peer that the certificate itself names.
+    /// Returns the identity in the authority-signed certificate. For a shared certificate, this is
+    /// not the worker's own name.
     pub(crate) fn certified_peer(&self) -> Peer {
         if self.is_shared() {
             Peer {
@@ -258,7 +264,8 @@ impl Credentials {
         };
         let has_authority = self.has_authority();
         runtime::key_files::save(move || {
-            // A host that has joined again meanwhile keeps its new key.
+            // Do not overwrite a different host key, which means that the host has joined again in
+            // the meantime.
             let saved =
                 key_files::read(&file_in(&dir))?.and_then(|text| Certificate::parse(&text).ok());
             if certificate.keys.len() == 1
@@ -305,8 +312,8 @@ impl Credentials {
         Arc::clone(&current)
     }
 
-    pub(super) fn with_sources<T>(&self, act: impl FnOnce(&mut Sources) -> T) -> T {
-        act(&mut { self.inner.sources.lock() }.unwrap_or_else(PoisonError::into_inner))
+    pub(super) fn with_sources<T>(&self, access: impl FnOnce(&mut Sources) -> T) -> T {
+        access(&mut { self.inner.sources.lock() }.unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -396,7 +403,8 @@ pub enum PemError {
     /// The certificate does not match the key.
     #[error("certificate and key do not belong together")]
     OtherKey,
-    /// The certificate exists but the key does not. A new key would invalidate what the old one has signed.
+    /// The certificate exists but its key does not. No new key is generated, because that would
+    /// invalidate everything signed by the old key.
     #[error("the private key is gone, but its certificate is still there")]
     KeyGone,
     /// The authority's certificate names no federation.

@@ -1,8 +1,8 @@
 //! Invitations: one-time permissions to get a certificate.
 //!
 //! An invitation is a token with a 128-bit secret, from which the invited host derives a key. The
-//! authority's directory has one file for each remaining use, named by the digest of that key.
-//! Redeeming the invitation deletes one file.
+//! authority's directory has one file for each remaining use, named after that key's digest.
+//! Redeeming the invitation renames one file to mark it as used.
 
 use std::fs;
 use std::io;
@@ -25,7 +25,7 @@ use crate::clock::wall_ms;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     secret: [u8; SECRET_BYTES],
-    /// The federation's name, which is a number in hexadecimal.
+    /// The federation's id. Its name is this number in hexadecimal.
     federation: u64,
     /// A prefix of the digest of the authority's key.
     authority: [u8; AUTHORITY_BYTES],
@@ -62,7 +62,7 @@ pub enum InvalidToken {
 /// A token starts with this prefix, followed by the format version.
 const PREFIX: &str = "muster";
 const VERSION: &str = "1";
-/// 128 bits cannot be guessed.
+/// Length of the secret. 128 bits are too many to guess.
 const SECRET_BYTES: usize = 16;
 const AUTHORITY_BYTES: usize = 16;
 /// The length of the checksum that detects typing errors.
@@ -76,13 +76,13 @@ impl std::fmt::Display for Token {
             &self.authority,
         ]
         .concat();
-        // Repeating the first address marks the end of the replicas. Earlier releases merely try
-        // that address twice.
+        // Mark the end of the replicas by repeating the first address. This is backward compatible:
+        // older releases just try that address twice.
         let (replicas, others) = self.addresses.split_at(self.replicas);
         let addresses = [replicas, &replicas[..self.replicas.min(1)], others].concat();
         bytes.extend(addresses.join(",").as_bytes());
-        let check = blake3::hash(&bytes);
-        bytes.extend(&check.as_bytes()[..CHECK_BYTES]);
+        let checksum = blake3::hash(&bytes);
+        bytes.extend(&checksum.as_bytes()[..CHECK_BYTES]);
         let text = data_encoding::BASE32_NOPAD.encode(&bytes).to_lowercase();
         write!(f, "{PREFIX}{VERSION}{text}")
     }
@@ -92,7 +92,7 @@ impl FromStr for Token {
     type Err = InvalidToken;
 
     fn from_str(text: &str) -> Result<Token, InvalidToken> {
-        // Email programs wrap long lines.
+        // Ignore whitespace, because email programs wrap long lines.
         let text: String = text.split_whitespace().collect::<String>().to_lowercase();
         let rest = text.strip_prefix(PREFIX).ok_or(InvalidToken::NoToken)?;
         let rest = match rest.strip_prefix(VERSION) {
@@ -105,8 +105,8 @@ impl FromStr for Token {
         let bytes = data_encoding::BASE32_NOPAD.decode(rest.as_bytes());
         let bytes = bytes.map_err(|_| InvalidToken::Damaged)?;
         let body = bytes.len().checked_sub(CHECK_BYTES);
-        let (body, check) = bytes.split_at(body.ok_or(InvalidToken::Damaged)?);
-        if blake3::hash(body).as_bytes()[..CHECK_BYTES] != *check {
+        let (body, checksum) = bytes.split_at(body.ok_or(InvalidToken::Damaged)?);
+        if blake3::hash(body).as_bytes()[..CHECK_BYTES] != *checksum {
             return Err(InvalidToken::Damaged);
         }
         let (secret, rest) = body.split_first_chunk().ok_or(InvalidToken::Damaged)?;
@@ -114,8 +114,8 @@ impl FromStr for Token {
         let (authority, rest) = rest.split_first_chunk().ok_or(InvalidToken::Damaged)?;
         let addresses = std::str::from_utf8(rest).map_err(|_| InvalidToken::Damaged)?;
         let mut addresses: Vec<String> = addresses.split(',').map(str::to_owned).collect();
-        let replicas = (1..addresses.len()).find(|at| addresses[*at] == addresses[0]);
-        replicas.map(|at| addresses.remove(at));
+        let replicas = (1..addresses.len()).find(|index| addresses[*index] == addresses[0]);
+        replicas.map(|index| addresses.remove(index));
         Ok(Token {
             replicas: replicas.unwrap_or(0),
             secret: *secret,
@@ -270,9 +270,9 @@ impl Authority {
     }
 
     fn remember_addresses(&self, addresses: &[String]) -> Result<(), IdentityError> {
-        let earlier = self.invited_addresses();
+        let previous = self.invited_addresses();
         let all = addresses.iter().chain(
-            earlier
+            previous
                 .iter()
                 .filter(|address| !addresses.contains(address)),
         );
@@ -283,16 +283,16 @@ impl Authority {
         key_files::write_atomically(&self.dir()?.join(ADDRESSES_FILE), &text, WriteMode::Replace)
     }
 
-    /// Consumes one use of an invitation for an applicant's key. The same applicant may repeat the
-    /// request if the reply was lost.
+    /// Consumes one use of an invitation on behalf of the key `applicant`. The same applicant may
+    /// repeat the request in case the reply was lost.
     pub(super) fn redeem(
         &self,
-        invited: &CertificateDer<'_>,
+        token_certificate: &CertificateDer<'_>,
         applicant: &Digest,
         check: impl Fn(&Invitation) -> Result<Option<CertificateRefusal>, IdentityError>,
     ) -> Result<Result<Invitation, CertificateRefusal>, IdentityError> {
         let dir = self.invitations_dir()?;
-        let Some(id) = key_digest(invited) else {
+        let Some(id) = key_digest(token_certificate) else {
             return Ok(Err(CertificateRefusal::Malformed));
         };
         let used = dir.join(format!("{id}.for-{applicant}"));
@@ -311,7 +311,7 @@ impl Authority {
             }
             match fs::rename(&path, &used) {
                 Ok(()) => return Ok(Ok(invitation)),
-                // Another host was faster.
+                // Another host took this use first, so try the next.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(source) => return Err(IdentityError::Disk { path, source }),
             }
@@ -414,13 +414,13 @@ fn read(path: &Path) -> Result<Option<Invitation>, IdentityError> {
     }))
 }
 
-/// Removes invitations some time after they expire. Until then, a host that uses an expired
-/// invitation is told why it is rejected.
+/// Removes invitations that expired more than `KEPT_MS` ago. They are kept that long so that a host
+/// can be told that its invitation has expired.
 fn remove_expired(dir: &Path) {
     for path in files(dir) {
         let expires_ms = read(&path).ok().flatten().map(|known| known.expires_ms);
         if expires_ms.is_some_and(|expires_ms| expires_ms + KEPT_MS < wall_ms()) {
-            // If this fails, the next call tries again.
+            // Ignore errors, because the next call tries again.
             fs::remove_file(&path).ok();
         }
     }
@@ -428,7 +428,7 @@ fn remove_expired(dir: &Path) {
 
 const ADDRESSES_FILE: &str = "invited-addresses";
 const ADDRESSES_KEPT_MAX: usize = 16;
-/// The time that an expired invitation is remembered: a month.
+/// How long an expired invitation is kept: 30 days.
 const KEPT_MS: u64 = 30 * 86_400_000;
 
 #[cfg(test)]

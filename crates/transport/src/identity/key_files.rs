@@ -1,4 +1,5 @@
-//! Files that hold keys: in a private directory, written atomically, readable by their owner only.
+//! Reads and writes key files. They live in a private directory, are written atomically, and are
+//! readable only by their owner.
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, Read, Write};
@@ -82,8 +83,9 @@ pub(super) fn write_atomically(
         .map_err(disk(dir))
 }
 
-/// Locks the members and the trust list of the authority in `dir`, waiting for other processes.
-/// Dropping the file releases the lock. On a file system without locks, this has no effect.
+/// Takes an exclusive lock on the certificate authority's directory, to serialise changes to its
+/// members and revocations. Dropping the returned file releases the lock. Has no effect on a file
+/// system without locks.
 pub(super) fn lock(dir: &Path) -> Result<File, IdentityError> {
     let path = dir.join("lock");
     let file = OpenOptions::new()
@@ -145,5 +147,6 @@ fn disk(path: &Path) -> impl FnOnce(io::Error) -> IdentityError {
     }
 }
 
-/// The read limit, enough for the longest list of revoked keys in hexadecimal.
+/// Maximum number of bytes read from a file, enough for the longest list of revoked keys in
+/// hexadecimal.
 const FILE_BYTES_MAX: u64 = 4 << 20;

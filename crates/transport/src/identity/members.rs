@@ -1,4 +1,5 @@
-//! The hosts and people that have joined, as the authority's directory records them.
+//! The certificate authority's record of its members: the hosts and people that have joined the
+//! federation by invitation.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,7 +15,7 @@ use super::invitations::key_digest;
 use super::key_files::{self, WriteMode};
 use super::{Authority, IdentityError, peer_of};
 
-/// A host or person that has joined by an invitation.
+/// A host or person that has joined by invitation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
     pub peer: Peer,
@@ -31,7 +32,7 @@ pub struct JoinedMember {
 }
 
 impl Authority {
-    /// Remembers a certificate that was issued to a host or person.
+    /// Saves a certificate that was issued to a member.
     pub(super) fn remember(&self, leaf: &CertificateDer<'_>) -> Result<(), IdentityError> {
         let dir = self.dir()?.join("members");
         key_files::private_dir(&dir)?;
@@ -61,7 +62,7 @@ impl Authority {
         Ok(members)
     }
 
-    /// Returns the last connection of a member to a daemon of this host, if one is recorded.
+    /// Returns the member's last recorded connection to a daemon on this host.
     pub fn last_contact(&self, member: &JoinedMember) -> Option<super::Contact> {
         super::contacts::read(self.dir().ok()?, &member.key)
     }
@@ -84,16 +85,16 @@ impl Authority {
         Ok(leaf.and_then(|leaf| self.member_of(&leaf)))
     }
 
-    /// Returns the certificate against which to check a member's request. If the issuer of `shown`
+    /// Returns the certificate against which to check a member's request. If the issuer of `presented`
     /// is no longer trusted, this is the last certificate issued for the same key, because the
     /// member may have missed that reply before a rotation finished.
     pub(super) fn current_certificate(
         &self,
-        shown: CertificateDer<'static>,
+        presented: CertificateDer<'static>,
     ) -> Result<CertificateDer<'static>, IdentityError> {
-        let key = key_digest(&shown).filter(|_| self.trusted.issuer_of(&shown).is_none());
+        let key = key_digest(&presented).filter(|_| self.trusted.issuer_of(&presented).is_none());
         let issued = key.map(|key| self.last_issued(&key)).transpose()?;
-        Ok(issued.flatten().unwrap_or(shown))
+        Ok(issued.flatten().unwrap_or(presented))
     }
 
     fn last_issued(&self, key: &Digest) -> Result<Option<CertificateDer<'static>>, IdentityError> {
@@ -132,7 +133,8 @@ impl Authority {
             }))
     }
 
-    /// Returns whether one of the member's processes has confirmed the newest trust list.
+    /// Returns whether any of the member's processes has confirmed that it has the latest list of
+    /// trusted and revoked keys.
     pub fn has_confirmed(&self, member: &JoinedMember) -> bool {
         let path = self.dir().map(|dir| confirmation_path(dir, &member.key));
         let text = path.and_then(|path| key_files::read(&path)).ok().flatten();
@@ -140,7 +142,7 @@ impl Authority {
     }
 }
 
-/// Records in the authority's directory that a process of a member has the list with this number.
+/// Records that a process of the member `key` has received the trust list with this `number`.
 pub(crate) fn confirm(
     dir: &std::path::Path,
     key: &Digest,

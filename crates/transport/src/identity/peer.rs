@@ -1,4 +1,4 @@
-//! Reads a peer's identity from its certificate.
+//! Extracts a peer's identity from the `muster://` URI in its certificate.
 
 use muster_proto::certificates::SHARED_WORKER;
 use muster_proto::peer::is_name;
@@ -6,10 +6,12 @@ use muster_proto::{Digest, Peer, Role};
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// The URI in the self-signed certificate that a process uses to request a real certificate.
+/// The URI in an applicant's certificate. An applicant is a process that uses a self-signed
+/// certificate to request a real one.
 pub(super) const APPLICANT: &str = "muster-applicant:";
 
-/// The URI prefix in the certificate with which a worker that uses a shared key states its name.
+/// A site's workers can share one certificate. Each then adds a self-signed certificate whose URI
+/// is this prefix followed by its name.
 pub(super) const WORKER_NAME: &str = "muster-worker:";
 
 /// The reason why a certificate does not identify a peer. Messages never quote the certificate,
@@ -40,7 +42,8 @@ pub enum CertificateError {
 
 /// Returns the peer that `certificate` identifies in `federation`.
 ///
-/// This checks the certificate's contents. The TLS handshake has verified its signature.
+/// Checks only the certificate's contents. The TLS handshake must already have verified its
+/// signature.
 ///
 /// # Errors
 /// Returns the rule that the certificate violates.
@@ -51,15 +54,15 @@ pub fn peer_of(
     parse_uri(&uri_of(certificate)?, federation)
 }
 
-/// Returns the peer identified by the chain of `leaf` and `others`. A worker that uses its site's
+/// Returns the peer identified by the chain of `leaf` and `intermediates`. A worker that uses its site's
 /// shared certificate states its name in the chain's last certificate.
 pub(crate) fn peer_of_chain(
     leaf: &CertificateDer<'_>,
-    others: &[CertificateDer<'_>],
+    intermediates: &[CertificateDer<'_>],
     federation: &str,
 ) -> Result<Peer, CertificateError> {
     let mut peer = peer_of(leaf, federation)?;
-    let uri = others
+    let uri = intermediates
         .last()
         .filter(|_| is_shared(&peer))
         .and_then(|last| uri_of(last).ok());
@@ -111,12 +114,12 @@ pub(crate) fn keys_of(certificate: &CertificateDer<'_>) -> Vec<Digest> {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
         return Vec::new();
     };
-    let own = blake3::hash(&certificate.public_key().subject_public_key.data);
+    let own_key = blake3::hash(&certificate.public_key().subject_public_key.data);
     let mut units = certificate.subject().iter_organizational_unit();
-    let holder = units
+    let host_key = units
         .next()
         .and_then(|unit| unit.as_str().ok()?.parse().ok());
-    [Some(Digest(*own.as_bytes())), holder]
+    [Some(Digest(*own_key.as_bytes())), host_key]
         .into_iter()
         .flatten()
         .collect()
@@ -127,7 +130,7 @@ fn parse_uri(uri: &str, federation: &str) -> Result<Peer, CertificateError> {
         .strip_prefix("muster://")
         .ok_or(CertificateError::BadUri)?;
     let mut parts = path.split('/');
-    let (Some(theirs), Some(site), Some(role), Some(name), None) = (
+    let (Some(peer_federation), Some(site), Some(role), Some(name), None) = (
         parts.next(),
         parts.next(),
         parts.next(),
@@ -136,7 +139,7 @@ fn parse_uri(uri: &str, federation: &str) -> Result<Peer, CertificateError> {
     ) else {
         return Err(CertificateError::BadUri);
     };
-    if theirs != federation {
+    if peer_federation != federation {
         return Err(CertificateError::OtherFederation);
     }
     let role: Role = role.parse().map_err(|_| CertificateError::UnknownRole)?;

@@ -1,4 +1,8 @@
-//! Requests for certificates: how they are made, and how an authority answers them.
+//! Builds certificate requests, and answers them on behalf of the authority.
+//!
+//! A request is signed either with an invitation's one-time key or with an existing certificate. A
+//! member (a host or person that has joined) may request certificates for its processes, and is
+//! then recorded in them as their holder.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -58,8 +62,8 @@ impl Applicant {
 
     /// Returns anonymous credentials, which are accepted only on certificate connections.
     pub(crate) fn credentials(&self) -> Result<Credentials, IdentityError> {
-        let own = self.certificate.clone();
-        let certificate = Certificate::new(own.clone(), self.key.clone_key(), own.clone(), None);
+        let self_signed = self.certificate.clone();
+        let certificate = Certificate::new(self_signed.clone(), self.key.clone_key(), self_signed.clone(), None);
         // This value is an unused placeholder, because the certificate identifies no peer.
         let peer = Peer {
             role: Role::User,
@@ -70,7 +74,7 @@ impl Applicant {
             peer,
             self.federation.clone(),
             certificate.map_err(IdentityError::Unusable)?,
-            TrustedKeys::of(own).map_err(IdentityError::Unusable)?,
+            TrustedKeys::of(self_signed).map_err(IdentityError::Unusable)?,
         ))
     }
 
@@ -177,8 +181,8 @@ pub(crate) fn trusted_by_token(
 
 /// Answers a request using the authority in `dir`, and logs the result.
 pub(crate) fn answer(dir: &Path, request: &CertificateRequest) -> CertificateReply {
-    let answered = Authority::open_or_create(dir).and_then(|authority| authority.answer(request));
-    match answered {
+    let result = Authority::open_or_create(dir).and_then(|authority| authority.answer(request));
+    match result {
         Ok(Ok((leaf, trust))) => CertificateReply::Issued(leaf.to_vec(), trust),
         Ok(Err(refusal)) => {
             tracing::warn!(%refusal, "refused a request for a certificate");
@@ -219,32 +223,32 @@ pub(crate) fn member_of(
         .and_then(|_| peer_of(certificate, federation).ok())
 }
 
-/// Returns the shared credentials and key of this site's workers, if the request is for a worker of
-/// the site.
+/// Returns a reply with the site's shared worker credentials, if the request is for one of this
+/// site's workers. A foreman uses it when the authority is unreachable.
 ///
-/// `shown` is the certificate that the peer presented. It is checked so that only the applicant can
-/// read the key.
+/// `presented` is the certificate from the TLS handshake. It must be the applicant's, because the
+/// reply contains a private key.
 pub(crate) fn shared_for(
-    own: &Credentials,
+    credentials: &Credentials,
     request: &CertificateRequest,
-    shown: &CertificateDer<'_>,
+    presented: &CertificateDer<'_>,
 ) -> Option<CertificateReply> {
-    let shared = own.shared()?;
+    let shared = credentials.shared()?;
     let signer = CertificateDer::from(request.signer.clone());
-    let is_ours = is_signed(
+    let has_valid_signature = is_signed(
         &signer,
         Purpose::Request,
         &request.wanted,
         &request.signature,
     );
-    let wanted = WantedCertificate::decode(&request.wanted).filter(|_| is_ours)?;
-    let (holder, keys) = check_signer(own.trusted(), own.federation(), &signer).ok()?;
+    let wanted = WantedCertificate::decode(&request.wanted).filter(|_| has_valid_signature)?;
+    let (holder, keys) = check_signer(credentials.trusted(), credentials.federation(), &signer).ok()?;
     let site = &shared.peer().site;
-    let is_of_site = holder.site == *site && matches!(holder.role, Role::Foreman | Role::Worker);
+    let is_from_site = holder.site == *site && matches!(holder.role, Role::Foreman | Role::Worker);
     let is_worker = wanted.role == Some(Role::Worker) && wanted.site.as_ref() == Some(site);
-    let is_allowed = is_worker && (is_of_site || keys.last() == shared.keys().last());
-    (is_allowed && wanted.applicant == shown.to_vec())
-        .then(|| CertificateReply::Reserve(shared.to_pem(), own.trusted().signed()))
+    let is_allowed = is_worker && (is_from_site || keys.last() == shared.keys().last());
+    (is_allowed && wanted.applicant == presented.to_vec())
+        .then(|| CertificateReply::Reserve(shared.to_pem(), credentials.trusted().signed()))
 }
 
 type Answer = Result<(CertificateDer<'static>, Trust), CertificateRefusal>;
@@ -254,20 +258,21 @@ struct Certified {
     who: Peer,
     holder: Option<Digest>,
     life_ms: u64,
-    /// Whether to record the certificate in the member list, which excludes a member's processes.
+    /// Whether the certificate belongs to a member itself, and not to one of its processes, and so
+    /// goes into the member list.
     is_member: bool,
 }
 
 impl Authority {
     fn answer(&self, request: &CertificateRequest) -> Result<Answer, IdentityError> {
         let signer = CertificateDer::from(request.signer.clone());
-        let is_ours = is_signed(
+        let has_valid_signature = is_signed(
             &signer,
             Purpose::Request,
             &request.wanted,
             &request.signature,
         );
-        let wanted = WantedCertificate::decode(&request.wanted).filter(|_| is_ours);
+        let wanted = WantedCertificate::decode(&request.wanted).filter(|_| has_valid_signature);
         let Some(wanted) = wanted else {
             return Ok(Err(CertificateRefusal::Malformed));
         };
@@ -279,25 +284,25 @@ impl Authority {
         if let Some(reason) = self.trusted().revocation(&[digest]) {
             return Ok(Err(CertificateRefusal::Revoked(reason)));
         }
-        // Lock, because one request may arrive over several routes, and two people may choose the
-        // same name.
+        // Lock the directory for invitations, because one request may arrive over several routes
+        // and two people may choose the same name.
         let is_invited = super::is_applicant(&signer);
         let _lock = is_invited.then(|| self.begin_change()).transpose()?;
-        let certified = if is_invited {
+        let approved = if is_invited {
             self.check_invited(&signer, &digest, &wanted)?
         } else {
             self.check_member(&self.current_certificate(signer)?, &digest, &wanted)
         };
-        let certified = match certified {
-            Ok(certified) => certified,
+        let approved = match approved {
+            Ok(approved) => approved,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let life = Duration::from_millis(certified.life_ms);
-        let leaf = self.certify(&key, &certified.who, certified.holder, life)?;
-        if certified.is_member {
+        let lifetime = Duration::from_millis(approved.life_ms);
+        let leaf = self.certify(&key, &approved.who, approved.holder, lifetime)?;
+        if approved.is_member {
             self.remember(&leaf)?;
         }
-        tracing::debug!(who = %certified.who, key = ?digest, "issued a certificate");
+        tracing::debug!(who = %approved.who, key = ?digest, "issued a certificate");
         Ok(Ok((leaf, self.trust()?)))
     }
 
@@ -322,11 +327,11 @@ impl Authority {
             Ok(invitation) => invitation,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        // A repeated request cannot choose another name.
-        let known = self.member(applicant)?.map(|member| member.peer.name);
+        // Reuse the name from an earlier request with this key, so that a retry cannot change it.
+        let existing_name = self.member(applicant)?.map(|member| member.peer.name);
         let name = invitation
             .name
-            .or(known)
+            .or(existing_name)
             .unwrap_or_else(|| wanted.name.clone());
         tracing::info!(name, role = %invitation.role, site = invitation.site, "an invitation was used");
         Ok(Ok(Certified {
@@ -360,7 +365,7 @@ impl Authority {
         wanted: &WantedCertificate,
     ) -> Result<Certified, CertificateRefusal> {
         let (holder, keys) = check_signer(self.trusted(), self.federation(), signer)?;
-        let who = Peer {
+        let subject = Peer {
             role: wanted.role.unwrap_or(holder.role),
             site: wanted.site.clone().unwrap_or_else(|| holder.site.clone()),
             name: wanted.name.clone(),
@@ -368,22 +373,22 @@ impl Authority {
         let derived_by = keys.get(1).copied();
         let is_renewal = keys.first() == Some(applicant);
         let life_ms = match (is_renewal, derived_by) {
-            (true, Some(_)) if holder == who && holder.role == Role::Worker => Some(WORKER_LIFE_MS),
-            (true, _) => (holder == who).then_some(CERTIFICATE_LIFE_MS),
+            (true, Some(_)) if holder == subject && holder.role == Role::Worker => Some(WORKER_LIFE_MS),
+            (true, _) => (holder == subject).then_some(CERTIFICATE_LIFE_MS),
             // Only hosts and people may request certificates for other keys. An expired signer is
             // accepted, because it could simply renew first.
-            (false, None) => derived_lifetime_ms(&holder, &who),
+            (false, None) => derived_lifetime_ms(&holder, &subject),
             (false, Some(host)) if host == *applicant => return self.check_host(applicant),
             (false, Some(_)) => None,
         };
         let Some(life_ms) = life_ms else {
             return Err(CertificateRefusal::NotAllowed {
                 holder: holder.to_string(),
-                wanted: who.to_string(),
+                wanted: subject.to_string(),
             });
         };
         Ok(Certified {
-            who,
+            who: subject,
             holder: if is_renewal {
                 derived_by
             } else {

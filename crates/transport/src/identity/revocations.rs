@@ -1,4 +1,5 @@
-//! Changes what a federation trusts: revokes keys and rotates the authority.
+//! Revokes keys and rotates the certificate authority. Both publish a new trust list: the signed
+//! list of trusted authorities and revoked keys that spreads to all processes.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,14 +27,14 @@ impl Authority {
     pub fn revoke(&self, members: &[JoinedMember], reason: &str) -> Result<Trust, IdentityError> {
         let _lock = self.begin_change()?;
         let mut list = self.trusted.list();
-        let known: BTreeSet<Digest> = list.revoked.iter().map(|revoked| revoked.key).collect();
-        let new = members.iter().filter(|member| !known.contains(&member.key));
+        let already_revoked: BTreeSet<Digest> = list.revoked.iter().map(|revoked| revoked.key).collect();
+        let newly_revoked = members.iter().filter(|member| !already_revoked.contains(&member.key));
         let reason: String = reason.chars().filter(|c| !c.is_control()).collect();
         let mut end = reason.len().min(REASON_BYTES_MAX);
         while !reason.is_char_boundary(end) {
             end -= 1;
         }
-        list.revoked.extend(new.map(|member| RevokedKey {
+        list.revoked.extend(newly_revoked.map(|member| RevokedKey {
             key: member.key,
             who: member.peer.clone(),
             reason: reason[..end].to_owned(),
@@ -89,15 +90,15 @@ impl Authority {
         let list = trusted_keys::load(dir).and_then(|trust| TrustList::decode(&trust.list));
         let newest = list.and_then(|list| list.authorities.into_iter().next());
         let next = Authority::parse(&text).ok();
-        let disk = |source| IdentityError::Disk {
+        let disk_error = |source| IdentityError::Disk {
             path: next_key.clone(),
             source,
         };
         if newest.is_none() || next.map(|next| next.certificate.to_vec()) != newest {
-            return fs::remove_file(&next_key).map_err(disk);
+            return fs::remove_file(&next_key).map_err(disk_error);
         }
         fs::remove_file(dir.join(CERTIFICATE_FILE)).ok();
-        fs::rename(&next_key, dir.join(KEY_FILE)).map_err(disk)
+        fs::rename(&next_key, dir.join(KEY_FILE)).map_err(disk_error)
     }
 
     /// Stops trusting all but the newest authority. Members without a certificate from that
@@ -112,12 +113,13 @@ impl Authority {
         // Drop revocations from before the rotation, because only the old authority certified those
         // keys.
         let (begins_ms, _) = validity_ms(&self.certificate).map_err(IdentityError::Unusable)?;
-        let made_ms = begins_ms + CLOCK_SLACK.as_millis() as u64;
-        list.revoked.retain(|revoked| revoked.revoked_ms >= made_ms);
+        let rotated_ms = begins_ms + CLOCK_SLACK.as_millis() as u64;
+        list.revoked.retain(|revoked| revoked.revoked_ms >= rotated_ms);
         self.publish(list, self.successors())
     }
 
-    /// Locks the directory, and reads what other processes have changed.
+    /// Locks the directory and reloads the trust list. Fails if another process has rotated the
+    /// authority meanwhile.
     pub(super) fn begin_change(&self) -> Result<fs::File, IdentityError> {
         let lock = key_files::lock(self.dir()?)?;
         self.trusted.reread();
@@ -128,7 +130,8 @@ impl Authority {
         }
     }
 
-    /// Whether an earlier authority is still trusted.
+    /// Returns whether a rotation is in progress, that is, whether an earlier authority is still
+    /// trusted.
     pub fn is_rotating(&self) -> bool {
         self.trusted.list().authorities.len() > 1
     }

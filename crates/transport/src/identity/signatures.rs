@@ -1,4 +1,4 @@
-//! Signatures over requests and lists.
+//! Signs and verifies certificate requests, trust lists and successor authorities.
 
 use rcgen::{KeyPair, SigningKey as _};
 use rustls::crypto::ring;
@@ -12,9 +12,9 @@ use super::credentials::public_key_of;
 pub(super) enum Purpose {
     /// A request for a certificate.
     Request,
-    /// The list of what a federation trusts.
+    /// The federation's list of trusted authorities and revoked keys.
     TrustList,
-    /// The certificate of the next authority.
+    /// The certificate of the authority that replaces the signer in a key rotation.
     Successor,
 }
 
@@ -38,7 +38,7 @@ pub(super) fn sign(
     Ok(key.sign(&[purpose.text(), bytes].concat())?)
 }
 
-/// Whether the key of `certificate` has signed `bytes`.
+/// Returns whether `signature` is a valid signature of `bytes` by the key in `certificate`.
 pub(super) fn is_signed(
     certificate: &CertificateDer<'_>,
     purpose: Purpose,
@@ -48,9 +48,9 @@ pub(super) fn is_signed(
     let Ok(key) = public_key_of(certificate) else {
         return false;
     };
-    let signed = [purpose.text(), bytes].concat();
+    let message = [purpose.text(), bytes].concat();
     let algorithms = ring::default_provider().signature_verification_algorithms;
-    // Try all algorithms, because a key can only verify with its own algorithm.
+    // It is safe to try every algorithm, because a key verifies only with its own.
     let mut algorithms = algorithms.all.iter();
-    algorithms.any(|algorithm| algorithm.verify_signature(&key, &signed, signature).is_ok())
+    algorithms.any(|algorithm| algorithm.verify_signature(&key, &message, signature).is_ok())
 }

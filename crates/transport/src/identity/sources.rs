@@ -1,4 +1,7 @@
-//! Where a process renews its certificate, and the results of its renewal attempts.
+//! Tracks where a process can renew its certificate, and the results of its renewal attempts.
+//!
+//! A process either reads the authority's key directly or sends requests through its parents. The
+//! latter applies on a joined host, which entered the federation by invitation.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -17,13 +20,13 @@ use crate::clock::wall_ms;
 pub(super) struct Sources {
     /// The directory of the authority, if this process can read its key.
     pub authority: Option<PathBuf>,
-    /// The directory with `identity.pem`.
+    /// The directory in which `identity.pem` is saved.
     pub saved_in: Option<PathBuf>,
     /// The key directory and key digest of this process's host, if it is a joined host.
     host: Option<(PathBuf, Digest)>,
     /// The processes that forward certificate requests, most recent first.
     parents: Vec<SocketAddr>,
-    /// The directory of the pools whose tokens this process redeems.
+    /// The directory of the worker pools whose one-time tokens this process accepts.
     pools: Option<PathBuf>,
     /// The port on which this process listens.
     port: Option<u16>,
@@ -48,8 +51,8 @@ pub struct RenewalReport {
 }
 
 impl Sources {
-    /// Returns the host key that the certificate must name as its holder: `Some(None)` on the
-    /// authority's host, and `None` if the host is unknown.
+    /// Returns the host key that must have requested this process's certificate. This is
+    /// `Some(None)` on the authority's host, and `None` if the host is unknown.
     pub fn host_key(&self) -> Option<Option<Digest>> {
         let joined = self.host.as_ref().map(|(_, key)| Some(*key));
         joined.or(self.authority.as_ref().map(|_| None))
@@ -57,17 +60,19 @@ impl Sources {
 }
 
 impl Credentials {
-    /// The directory of the authority, if this process can use it.
+    /// Returns the authority's directory, if this process can read its key.
     pub(crate) fn authority_dir(&self) -> Option<PathBuf> {
         self.with_sources(|sources| sources.authority.clone())
     }
 
-    /// Whether this process can use the authority, and so renews its certificate by itself.
+    /// Returns whether this process can read the authority's key, and so can renew its own
+    /// certificate.
     pub fn has_authority(&self) -> bool {
         self.with_sources(|sources| sources.authority.is_some())
     }
 
-    /// Makes a listener with these credentials redeem the tokens of the pools in a directory.
+    /// Lets a listener with these credentials redeem worker tokens for the pools in the directory
+    /// `pools`.
     pub fn redeem_tokens_of(&self, pools: PathBuf) {
         self.with_sources(|sources| sources.pools = Some(pools));
     }
@@ -108,7 +113,7 @@ impl Credentials {
         });
     }
 
-    /// Notes the port at which this process listens.
+    /// Records the port on which this process listens.
     pub(crate) fn set_port(&self, port: u16) {
         self.with_sources(|sources| sources.port = Some(port));
     }
@@ -141,16 +146,16 @@ impl Credentials {
 
     /// Returns whether the back-off allows another attempt to meet `need`.
     pub(crate) fn is_due_for(&self, need: Need) -> bool {
-        let trust = self.trusted().number();
-        self.with_sources(|sources| sources.attempts.is_due(wall_ms(), need, trust))
+        let trust_number = self.trusted().number();
+        self.with_sources(|sources| sources.attempts.is_due(wall_ms(), need, trust_number))
     }
 
-    /// Records a renewal attempt, with the need that remains and any error. Logs each new error
-    /// once.
-    pub(crate) fn note_attempt(&self, left: Need, error: Option<&IdentityError>) {
-        let (trust, failure) = (self.trusted().number(), error.map(ToString::to_string));
+    /// Records a renewal attempt. `remaining_need` is what the certificate still needs afterwards.
+    /// Logs each new error once.
+    pub(crate) fn note_attempt(&self, remaining_need: Need, error: Option<&IdentityError>) {
+        let (trust_number, failure) = (self.trusted().number(), error.map(ToString::to_string));
         self.with_sources(|sources| {
-            sources.attempts.note(wall_ms(), left, trust);
+            sources.attempts.note(wall_ms(), remaining_need, trust_number);
             if let Some(error) = failure.as_ref().filter(|_| failure != sources.failure) {
                 tracing::warn!(%error, "cannot renew a certificate; trying again");
             }
@@ -158,22 +163,22 @@ impl Credentials {
         });
     }
 
-    /// Notes that a request of a member was refused.
-    pub(crate) fn note_refusal(&self, who: Peer, refusal: &CertificateRefusal) {
+    /// Records that a member's certificate request was refused.
+    pub(crate) fn note_refusal(&self, member: Peer, refusal: &CertificateRefusal) {
         self.with_sources(|sources| {
-            sources.refusals.retain(|(known, ..)| *known != who);
+            sources.refusals.retain(|(known, ..)| *known != member);
             sources
                 .refusals
-                .push_front((who, refusal.clone(), wall_ms()));
+                .push_front((member, refusal.clone(), wall_ms()));
             sources.refusals.truncate(REFUSALS_MAX);
         });
     }
 
     /// Returns the state of the certificates that this process is responsible for renewing.
     pub fn report(&self) -> RenewalReport {
-        let (own_ms, now_ms) = (self.expires_ms(), wall_ms());
+        let (own_expiry_ms, now_ms) = (self.expires_ms(), wall_ms());
         self.with_sources(|sources| {
-            let expires_ms = own_ms.min(sources.host_expires_ms.unwrap_or(u64::MAX));
+            let expires_ms = own_expiry_ms.min(sources.host_expires_ms.unwrap_or(u64::MAX));
             let failure = sources.failure.as_ref();
             let mut notes = Vec::from_iter(expiry_warning(expires_ms, now_ms, failure));
             let recent = sources
@@ -181,8 +186,8 @@ impl Credentials {
                 .iter()
                 .filter(|(.., at_ms)| now_ms.abs_diff(*at_ms) < REFUSAL_SHOWN_MS);
             notes.extend(
-                recent.map(|(who, refusal, _)| NoteKind::CertificateRefused {
-                    peer: who.clone(),
+                recent.map(|(member, refusal, _)| NoteKind::CertificateRefused {
+                    peer: member.clone(),
                     reason: refusal.to_string(),
                 }),
             );

@@ -1,4 +1,4 @@
-//! Tests of identity files: permissions, recovery, and what is refused.
+//! Tests for key and identity files: permissions, concurrent creation, damage and persistence.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -49,24 +49,24 @@ fn keys_are_for_their_owner_alone() {
 #[test]
 fn same_secret_derives_the_same_authority() {
     let home = TempDir::new().unwrap();
-    let made = |name: &str, secret: u8| {
+    let from_secret = |name: &str, secret: u8| {
         Authority::from_secret(&home.path().join(name), &[secret; 32]).unwrap()
     };
-    let (one, other) = (made("one", 7), made("other", 7));
-    assert_eq!(one.federation(), other.federation());
+    let (first, other) = (from_secret("one", 7), from_secret("other", 7));
+    assert_eq!(first.federation(), other.federation());
     let key =
         |authority: &Authority| super::credentials::public_key_of(&authority.certificate).unwrap();
-    assert_eq!(key(&one), key(&other));
-    assert_eq!(one.issue(&worker()).unwrap().peer(), &worker());
-    assert_ne!(made("third", 8).federation(), one.federation());
-    assert_ne!(key(&made("third", 8)), key(&one));
+    assert_eq!(key(&first), key(&other));
+    assert_eq!(first.issue(&worker()).unwrap().peer(), &worker());
+    assert_ne!(from_secret("third", 8).federation(), first.federation());
+    assert_ne!(key(&from_secret("third", 8)), key(&first));
     assert_eq!(
-        made("one", 8).federation(),
-        one.federation(),
+        from_secret("one", 8).federation(),
+        first.federation(),
         "what is there stays"
     );
-    let again = Authority::open_or_create(&home.path().join("one")).unwrap();
-    assert_eq!(key(&again), key(&one));
+    let reopened = Authority::open_or_create(&home.path().join("one")).unwrap();
+    assert_eq!(key(&reopened), key(&first));
 }
 
 #[test]
@@ -211,19 +211,19 @@ fn invalid_names_get_no_certificate() {
         "a%2f",
         &"x".repeat(65),
     ] {
-        for who in [
+        for identity in [
             peer(Role::Worker, bad, "w1"),
             peer(Role::Worker, "cern", bad),
         ] {
             assert!(
-                matches!(authority.issue(&who), Err(IdentityError::BadName { .. })),
-                "{who:?}"
+                matches!(authority.issue(&identity), Err(IdentityError::BadName { .. })),
+                "{identity:?}"
             );
         }
     }
     let longest = "x".repeat(64);
-    let who = peer(Role::Worker, &longest, &longest);
-    assert_eq!(authority.issue(&who).unwrap().peer(), &who);
+    let identity = peer(Role::Worker, &longest, &longest);
+    assert_eq!(authority.issue(&identity).unwrap().peer(), &identity);
 }
 
 #[test]
@@ -233,9 +233,9 @@ fn an_identity_outlives_its_process() {
     assert!(Credentials::load(&state).unwrap().is_none(), "nothing yet");
     let first = world.credentials(&worker());
     first.save(&state).unwrap();
-    let again = Credentials::load(&state).unwrap().unwrap();
+    let reopened = Credentials::load(&state).unwrap().unwrap();
     assert_eq!(
-        (again.peer(), again.federation(), again.to_pem()),
+        (reopened.peer(), reopened.federation(), reopened.to_pem()),
         (&worker(), first.federation(), first.to_pem())
     );
 
@@ -254,7 +254,7 @@ fn an_identity_outlives_its_process() {
     ));
 }
 
-/// A federation with its own directory.
+/// A certificate authority in a temporary directory.
 struct World {
     _home: TempDir,
     dir: PathBuf,
@@ -277,8 +277,8 @@ impl World {
         &self.dir
     }
 
-    fn credentials(&self, who: &Peer) -> Credentials {
-        self.authority.issue(who).expect("a good name")
+    fn credentials(&self, identity: &Peer) -> Credentials {
+        self.authority.issue(identity).expect("a good name")
     }
 }
 

@@ -1,5 +1,5 @@
-//! The authorities and revoked keys that a process knows. A newer list is accepted from any peer,
-//! because the list is signed by the authority.
+//! Holds the trust list: the federation's trusted authorities and revoked keys. A newer list is
+//! accepted from any peer, because the authority signs and numbers each list.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,11 +27,11 @@ use crate::runtime;
 /// The name of the file that holds the newest trust list.
 pub(super) const FILE: &str = "trust";
 
-/// The authorities and revoked keys that a process knows.
+/// This process's current trust list.
 pub struct TrustedKeys {
     known: RwLock<Arc<Known>>,
     changes: watch::Sender<u64>,
-    /// Directories whose lists are kept up to date.
+    /// Directories in which a copy of the list is kept up to date.
     dirs: Mutex<Vec<PathBuf>>,
 }
 
@@ -47,11 +47,11 @@ pub(crate) struct Known {
 }
 
 impl TrustedKeys {
-    /// Trusts one authority.
+    /// Creates a list that trusts only `authority`.
     pub(crate) fn of(authority: CertificateDer<'static>) -> Result<Arc<TrustedKeys>, PemError> {
-        let known = Known::new(vec![authority])?;
+        let current = Known::new(vec![authority])?;
         Ok(Arc::new(TrustedKeys {
-            known: RwLock::new(Arc::new(known)),
+            known: RwLock::new(Arc::new(current)),
             changes: watch::Sender::new(0),
             dirs: Mutex::default(),
         }))
@@ -61,7 +61,7 @@ impl TrustedKeys {
         Arc::clone(&self.known.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The number of the newest list; 0 if there is none.
+    /// Returns the current list's number, or 0 if there is no signed list.
     pub fn number(&self) -> u64 {
         self.known().number
     }
@@ -73,15 +73,15 @@ impl TrustedKeys {
 
     /// The contents of the newest list.
     pub fn list(&self) -> TrustList {
-        let known = self.known();
-        let list = known.signed.as_ref();
+        let current = self.known();
+        let list = current.signed.as_ref();
         let list = list.and_then(|signed| TrustList::decode(&signed.list));
         list.unwrap_or_else(|| TrustList {
             number: 0,
-            authorities: known
+            authorities: current
                 .authorities
                 .iter()
-                .map(|known| known.to_vec())
+                .map(|current| current.to_vec())
                 .collect(),
             revoked: Vec::new(),
         })
@@ -97,31 +97,31 @@ impl TrustedKeys {
         self.known().authorities[0].clone()
     }
 
-    /// Whether this authority is trusted.
+    /// Returns whether `authority` is trusted.
     pub(crate) fn has_authority(&self, authority: &CertificateDer<'_>) -> bool {
         self.known()
             .authorities
             .iter()
-            .any(|known| known == authority)
+            .any(|trusted| trusted == authority)
     }
 
     /// Returns the trusted authority that issued a certificate, ignoring the validity period.
     pub(crate) fn issuer_of(&self, leaf: &CertificateDer<'_>) -> Option<CertificateDer<'static>> {
         let (_, ends_ms) = validity_ms(leaf).ok()?;
-        let (known, at_ms) = (self.known(), ends_ms.saturating_sub(1_000));
-        let has_issued = |authority: &&CertificateDer<'static>| match known.authorities.len() {
-            1 => known.has_issued(leaf, at_ms),
+        let (current, at_ms) = (self.known(), ends_ms.saturating_sub(1_000));
+        let has_issued = |authority: &&CertificateDer<'static>| match current.authorities.len() {
+            1 => current.has_issued(leaf, at_ms),
             _ => {
-                Known::new(vec![(*authority).clone()]).is_ok_and(|one| one.has_issued(leaf, at_ms))
+                Known::new(vec![(*authority).clone()]).is_ok_and(|single| single.has_issued(leaf, at_ms))
             }
         };
-        known.authorities.iter().find(has_issued).cloned()
+        current.authorities.iter().find(has_issued).cloned()
     }
 
     /// Returns the reason why one of `keys` is no longer trusted, or `None` if none is revoked.
     pub fn revocation(&self, keys: &[Digest]) -> Option<String> {
-        let known = self.known();
-        keys.iter().find_map(|key| known.revoked.get(key).cloned())
+        let current = self.known();
+        keys.iter().find_map(|key| current.revoked.get(key).cloned())
     }
 
     /// Adopts a list if it is newer and signed by a trusted authority. Returns whether the list was
@@ -132,12 +132,12 @@ impl TrustedKeys {
             return false;
         };
         let number = newer.number;
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        if known.number >= number {
+        let mut current = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        if current.number >= number {
             return false;
         }
-        *known = Arc::new(newer);
-        drop(known);
+        *current = Arc::new(newer);
+        drop(current);
         tracing::debug!(number, "received a newer list of trusted and revoked keys");
         for dir in self.dirs() {
             let signed = signed.clone();
@@ -157,11 +157,11 @@ impl TrustedKeys {
         self.signed().map_or(Ok(()), |signed| save(dir, &signed))
     }
 
-    /// Reads the list in `dir`, and keeps it up to date.
+    /// Loads the list in `dir`, and saves future updates there.
     pub(crate) fn follow(&self, dir: &Path) {
         let is_new = {
             let mut dirs = self.dirs.lock().unwrap_or_else(PoisonError::into_inner);
-            let is_new = !dirs.iter().any(|known| known == dir);
+            let is_new = !dirs.iter().any(|followed| followed == dir);
             if is_new {
                 dirs.push(dir.to_owned());
             }
@@ -169,8 +169,8 @@ impl TrustedKeys {
         };
         if is_new {
             self.reread();
-            // The list in `dir` may be outdated, if it comes from a backup or the daemon has since
-            // learned more.
+            // Update the copy in `dir`, which may come from a backup or be older than this
+            // process's list.
             self.signed().map(|signed| save_if_newer(dir, &signed));
         }
     }
@@ -212,7 +212,7 @@ pub(super) fn parse(text: &str) -> Option<Trust> {
 /// Writes the list into `dir`, unless `dir` already has the same or a newer list.
 fn save_if_newer(dir: &Path, signed: &Trust) -> Result<(), IdentityError> {
     let number = |signed: &Trust| TrustList::decode(&signed.list).map(|list| list.number);
-    if load(dir).and_then(|there| number(&there)) < number(signed) {
+    if load(dir).and_then(|stored| number(&stored)) < number(signed) {
         save(dir, signed)
     } else {
         Ok(())
@@ -268,8 +268,8 @@ impl Known {
         let mut trusted = self.authorities.clone();
         for next in &signed.successors {
             let certificate = CertificateDer::from(next.certificate.clone());
-            let is_successor = |before: &CertificateDer<'_>| {
-                is_signed(before, Purpose::Successor, &certificate, &next.signature)
+            let is_successor = |predecessor: &CertificateDer<'_>| {
+                is_signed(predecessor, Purpose::Successor, &certificate, &next.signature)
             };
             if !trusted.contains(&certificate) && trusted.iter().any(is_successor) {
                 trusted.push(certificate);
@@ -290,8 +290,8 @@ impl Known {
         let authorities = list.authorities.into_iter().map(CertificateDer::from);
         let authorities: Vec<CertificateDer<'static>> = authorities.collect();
         let federation = federation_of(&self.authorities[0]).ok();
-        let is_ours = |authority| federation_of(authority).ok() == federation;
-        if authorities.is_empty() || !authorities.iter().all(is_ours) {
+        let is_same_federation = |authority| federation_of(authority).ok() == federation;
+        if authorities.is_empty() || !authorities.iter().all(is_same_federation) {
             return None;
         }
         let revoked = list
@@ -309,11 +309,11 @@ impl Known {
 
 impl fmt::Debug for TrustedKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let known = self.known();
+        let current = self.known();
         f.debug_struct("TrustedKeys")
-            .field("number", &known.number)
-            .field("authorities", &known.authorities.len())
-            .field("revoked", &known.revoked.len())
+            .field("number", &current.number)
+            .field("authorities", &current.authorities.len())
+            .field("revoked", &current.revoked.len())
             .finish_non_exhaustive()
     }
 }

@@ -1,10 +1,10 @@
-//! One-time tokens with which a worker gets its identity from its foreman when the two share no
-//! file system.
+//! One-time tokens with which a worker, such as a cloud instance, fetches its credentials from its
+//! foreman when the two share no file system.
 //!
-//! The identity is stored in `POOL/tokens/KEY`, where `KEY` is the digest of the key derived from
-//! the token's secret. The first request renames the file after the sender's key, so only that
-//! sender can repeat the request. The token contains a digest of the identity, so the worker
-//! accepts no other identity.
+//! The credentials are stored in `POOL/tokens/KEY`, where `KEY` is the digest of the key derived
+//! from the token's secret. The first request appends the sender's key to the file name, so that
+//! only the same sender can repeat the request. The token contains a digest of the credentials, so
+//! the worker accepts no others.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use super::signatures::{Purpose, is_signed};
 use super::{Credentials, IdentityError, Token, is_applicant};
 use crate::clock::wall_ms;
 
-/// A token's lifetime, longer than an instance takes to start.
+/// A token's lifetime, longer than a cloud instance takes to start.
 const TOKEN_LIFE: Duration = Duration::from_secs(3_600);
 const TOKENS: &str = "tokens";
 
@@ -40,7 +40,7 @@ pub fn issue_worker_token(pool: &Path, identity: &Credentials) -> Result<Token, 
         .flatten()
         .flatten()
         .map(|entry| entry.path());
-    // If a removal fails, the expired token is still refused.
+    // Clean up expired tokens. Errors are ignored, because an expired token is refused anyway.
     files
         .filter(|path| is_expired(path))
         .for_each(|path| drop(fs::remove_file(path)));
@@ -53,12 +53,12 @@ pub fn issue_worker_token(pool: &Path, identity: &Credentials) -> Result<Token, 
 
 /// Answers a request signed with the token of a pool below `pools`.
 ///
-/// `shown` is the certificate that the peer presented. It is checked so that a process that
-/// forwards the request cannot read the key.
+/// `presented` is the certificate from the TLS handshake. It must be the applicant's, so that a
+/// process that forwards the request cannot obtain the private key.
 pub(crate) fn redeem(
     pools: &Path,
     request: &CertificateRequest,
-    shown: &CertificateDer<'_>,
+    presented: &CertificateDer<'_>,
 ) -> Option<CertificateReply> {
     let signer = CertificateDer::from(request.signer.clone());
     if !is_applicant(&signer)
@@ -72,14 +72,15 @@ pub(crate) fn redeem(
         return None;
     }
     let wanted = WantedCertificate::decode(&request.wanted)?;
-    let unused = find_file(pools, &key_digest(&signer)?.to_string())?;
-    let used = unused.with_extension(key_digest(shown)?.to_string());
-    if wanted.applicant == shown.to_vec() {
-        // The rename fails if the token was already used.
-        fs::rename(unused.with_extension(""), &used).ok();
+    let token_path = find_file(pools, &key_digest(&signer)?.to_string())?;
+    let redeemed_path = token_path.with_extension(key_digest(presented)?.to_string());
+    if wanted.applicant == presented.to_vec() {
+        // Ignore the error: if the token was already used, the read below succeeds only for the
+        // same sender.
+        fs::rename(token_path.with_extension(""), &redeemed_path).ok();
     }
-    Some(match fs::read_to_string(&used) {
-        Ok(_) if is_expired(&used) => {
+    Some(match fs::read_to_string(&redeemed_path) {
+        Ok(_) if is_expired(&redeemed_path) => {
             CertificateReply::Refused(CertificateRefusal::ExpiredInvitation)
         }
         Ok(pem) => CertificateReply::Reserve(pem, None),
@@ -87,7 +88,7 @@ pub(crate) fn redeem(
     })
 }
 
-/// Returns the file of a token, whether it was used or not.
+/// Finds a token's file, whether or not it has been used.
 fn find_file(pools: &Path, id: &str) -> Option<PathBuf> {
     let pools = fs::read_dir(pools).ok()?.flatten();
     let files = pools
@@ -100,7 +101,7 @@ fn find_file(pools: &Path, id: &str) -> Option<PathBuf> {
 }
 
 fn is_expired(path: &Path) -> bool {
-    let written = fs::metadata(path).and_then(|file| file.modified()).ok();
-    let written = written.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-    written.is_some_and(|written| written + TOKEN_LIFE < Duration::from_millis(wall_ms()))
+    let modified = fs::metadata(path).and_then(|file| file.modified()).ok();
+    let modified = modified.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+    modified.is_some_and(|modified| modified + TOKEN_LIFE < Duration::from_millis(wall_ms()))
 }

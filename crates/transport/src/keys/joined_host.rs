@@ -1,4 +1,6 @@
-//! The directory of a host that has joined a federation.
+//! The key directory of a host that joined a federation by invitation. The host has its own
+//! certificate, with which it requests certificates for its processes from the authority. One
+//! account can join in several roles.
 //!
 //! ```text
 //! identity.pem     the host's key and certificate
@@ -86,14 +88,14 @@ impl JoinedHost {
         roles::open_all(root_of(&self.dir)).unwrap_or_default()
     }
 
-    /// Returns the account's role that may request a certificate for `who`, falling back to this
-    /// role.
+    /// Returns the role of this account that may request a certificate for `identity`, or this role
+    /// if there is none.
     #[must_use]
-    pub fn role_for(&self, who: &Peer) -> JoinedHost {
-        let may_ask =
-            |host: &JoinedHost| derived_lifetime_ms(host.credentials.peer(), who).is_some();
-        let able = self.roles().into_iter().filter(may_ask);
-        let best = able.min_by_key(|host| host.credentials.peer().role != who.role);
+    pub fn role_for(&self, identity: &Peer) -> JoinedHost {
+        let may_request =
+            |host: &JoinedHost| derived_lifetime_ms(host.credentials.peer(), identity).is_some();
+        let candidates = self.roles().into_iter().filter(may_request);
+        let best = candidates.min_by_key(|host| host.credentials.peer().role != identity.role);
         best.unwrap_or_else(|| self.clone())
     }
 
@@ -105,9 +107,9 @@ impl JoinedHost {
     /// Returns the addresses through which the host joined, and the catalog replicas learned since.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let mut texts = self.address_texts();
-        let later = read_lines(&root_of(&self.dir).join(CATALOG)).unwrap_or_default();
+        let replicas = read_lines(&root_of(&self.dir).join(CATALOG)).unwrap_or_default();
         texts.extend(Vec::from_iter(
-            later.into_iter().filter(|address| !texts.contains(address)),
+            replicas.into_iter().filter(|address| !texts.contains(address)),
         ));
         if let Some(route) = self.route() {
             route.prepend(Destination::Authority, &mut texts);
@@ -120,7 +122,7 @@ impl JoinedHost {
         SshRoute::of(root_of(&self.dir))
     }
 
-    /// Adds addresses of the federation to the front of the account's lists.
+    /// Prepends `all` to the account's known addresses, and `replicas` to its catalog replicas.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
@@ -145,7 +147,7 @@ impl JoinedHost {
             let peers = self.peers_at(self.address_texts());
             let replicas = replicas_of(&peers);
             if !replicas.is_empty() || peers.iter().all(|(_, peer)| peer.is_some()) {
-                // If the write fails, the next command queries again.
+                // Ignore errors, because the next command then just queries again.
                 write_lines(&root_of(&self.dir).join(CATALOG), &replicas).ok();
             }
             replicas
@@ -172,14 +174,14 @@ impl JoinedHost {
     pub fn peers_at(&self, texts: Vec<String>) -> Vec<(String, Option<Peer>)> {
         let mut peers: Vec<(String, Option<Peer>)> =
             texts.into_iter().map(|text| (text, None)).collect();
-        let asked = async {
+        let probe_all = async {
             let ((sender, mut answers), mut tasks) = (mpsc::channel(1), Tasks::new());
-            for (at, (text, _)) in peers.iter().enumerate() {
+            for (index, (text, _)) in peers.iter().enumerate() {
                 for address in resolve(std::slice::from_ref(text)) {
                     let (credentials, sender) = (self.credentials.clone(), sender.clone());
                     tasks.spawn("probe", async move {
                         sender
-                            .send((at, peer_at(&credentials, address).await.ok()))
+                            .send((index, peer_at(&credentials, address).await.ok()))
                             .await
                             .ok();
                     });
@@ -187,12 +189,12 @@ impl JoinedHost {
             }
             drop(sender);
             while peers.iter().any(|(_, peer)| peer.is_none())
-                && let Some((at, peer)) = answers.recv().await
+                && let Some((index, peer)) = answers.recv().await
             {
-                peers[at].1 = peers[at].1.take().or(peer);
+                peers[index].1 = peers[index].1.take().or(peer);
             }
         };
-        block_on(async { timeout(PROBE_TIMEOUT, asked).await }).ok();
+        block_on(async { timeout(PROBE_TIMEOUT, probe_all).await }).ok();
         peers
     }
 
@@ -209,40 +211,41 @@ impl JoinedHost {
     /// unreachable.
     pub(super) async fn derive(
         &self,
-        who: &Peer,
+        identity: &Peer,
         parents: &[SocketAddr],
     ) -> Result<Credentials, IdentityError> {
         let parents = [parents, &self.addresses()].concat();
         let shared = self
-            .shared_workers(&who.site)
-            .and_then(|kept| kept.credentials);
+            .shared_workers(&identity.site)
+            .and_then(|stored| stored.credentials);
         let Some(shared) =
-            shared.filter(|shared| who.role == Role::Worker && shared.need().is_usable())
+            shared.filter(|shared| identity.role == Role::Worker && shared.need().is_usable())
         else {
-            return self.ask_for(who, &parents).await;
+            return self.ask_for(identity, &parents).await;
         };
-        match timeout(WORKER_TIMEOUT, self.ask_for(who, &parents)).await {
+        match timeout(WORKER_TIMEOUT, self.ask_for(identity, &parents)).await {
             Ok(Err(
                 IdentityError::Unreachable(_)
                 | IdentityError::Refused(CertificateRefusal::NoAuthority),
             ))
-            | Err(_) => shared.named(&who.name),
+            | Err(_) => shared.named(&identity.name),
             Ok(derived) => derived,
         }
     }
 
     async fn ask_for(
         &self,
-        who: &Peer,
+        identity: &Peer,
         parents: &[SocketAddr],
     ) -> Result<Credentials, IdentityError> {
-        let derived = derive(&self.credentials, who, parents).await;
-        // An authority of wire version 8 refuses a host whose certificate has expired.
+        let derived = derive(&self.credentials, identity, parents).await;
+        // An older authority (wire version 8) refuses a host whose certificate has expired, so
+        // renew it and retry.
         if let Err(IdentityError::Refused(CertificateRefusal::NotAllowed { .. })) = &derived
             && self.credentials.need() == Need::Recovery
         {
             renew(&self.credentials, parents).await?;
-            return derive(&self.credentials, who, parents).await;
+            return derive(&self.credentials, identity, parents).await;
         }
         derived
     }
@@ -271,19 +274,19 @@ impl JoinedHost {
         }
     }
 
-    /// Creates, renews or replaces the credentials in `kept` if that is due.
+    /// Creates, renews or replaces the credentials in `stored` if that is due.
     pub(super) async fn renew_kept(
         &self,
-        kept: &mut Kept,
+        stored: &mut Kept,
         parents: &[SocketAddr],
     ) -> Result<(), IdentityError> {
-        if let Some(credentials) = &kept.credentials {
+        if let Some(credentials) = &stored.credentials {
             return renew_or_replace(credentials, Some(self), parents).await;
         }
-        let issued = self.ask_for(&kept.who, parents).await?;
-        issued.save(&kept.dir)?;
+        let issued = self.ask_for(&stored.who, parents).await?;
+        issued.save(&stored.dir)?;
         self.configure_renewal(&issued);
-        kept.credentials = Some(issued);
+        stored.credentials = Some(issued);
         Ok(())
     }
 
@@ -307,30 +310,30 @@ impl JoinedHost {
 
     /// Returns the shared credentials of the workers at a site, if this host may run such workers.
     pub(super) fn shared_workers(&self, site: &str) -> Option<Kept> {
-        let who = Peer {
+        let identity = Peer {
             role: Role::Worker,
             site: site.to_owned(),
             name: SHARED_WORKER.to_owned(),
         };
-        derived_lifetime_ms(self.credentials.peer(), &who)?;
-        Some(self.load_kept(who, self.dir.join("workers").join(site)))
+        derived_lifetime_ms(self.credentials.peer(), &identity)?;
+        Some(self.load_kept(identity, self.dir.join("workers").join(site)))
     }
 
     /// Loads credentials. They are treated as missing if they are damaged or predate the host's
     /// latest join.
-    fn load_kept(&self, who: Peer, dir: PathBuf) -> Kept {
+    fn load_kept(&self, identity: Peer, dir: PathBuf) -> Kept {
         let known = dir
             .exists()
             .then(|| Credentials::load(&dir).ok().flatten())
             .flatten();
         let credentials = known.filter(|loaded| {
-            *loaded.peer() == who && loaded.keys().last() == self.credentials.keys().first()
+            *loaded.peer() == identity && loaded.keys().last() == self.credentials.keys().first()
         });
         credentials
             .iter()
             .for_each(|loaded| self.configure_renewal(loaded));
         Kept {
-            who,
+            who: identity,
             dir,
             credentials,
         }
@@ -340,27 +343,27 @@ impl JoinedHost {
     /// are usable, renewal has a short timeout and backs off.
     pub(super) fn command_credentials(&self) -> Result<Credentials, IdentityError> {
         let host = &self.credentials;
-        let mut kept = self.commands();
-        if kept.is_none() && !host.peer().role.is_person() {
+        let mut stored = self.commands();
+        if stored.is_none() && !host.peer().role.is_person() {
             return Err(IdentityError::Joined {
                 as_whom: host.peer().clone(),
             });
         }
-        let own_need = |kept: &Option<Kept>| kept.as_ref().map_or(host.need(), Kept::need);
-        let need = |kept: &Option<Kept>| own_need(kept).max(host.need());
+        let own_need = |stored: &Option<Kept>| stored.as_ref().map_or(host.need(), Kept::need);
+        let need = |stored: &Option<Kept>| own_need(stored).max(host.need());
         let path = self.dir.join(ATTEMPTS);
         let mut attempts: RenewalAttempts = fs::read(&path)
             .ok()
             .and_then(|text| serde_json::from_slice(&text).ok())
             .unwrap_or_default();
-        let (is_usable, parents) = (own_need(&kept).is_usable(), self.addresses());
-        if !is_usable || attempts.is_due(wall_ms(), need(&kept), host.trusted().number()) {
+        let (is_usable, parents) = (own_need(&stored).is_usable(), self.addresses());
+        if !is_usable || attempts.is_due(wall_ms(), need(&stored), host.trusted().number()) {
             let renewal = async {
-                if let Some(kept) = &mut kept {
-                    self.renew_kept(kept, &parents).await?;
+                if let Some(stored) = &mut stored {
+                    self.renew_kept(stored, &parents).await?;
                 }
                 self.renew_own(
-                    kept.as_ref().and_then(|kept| kept.credentials.as_ref()),
+                    stored.as_ref().and_then(|stored| stored.credentials.as_ref()),
                     &parents,
                 )
                 .await
@@ -371,15 +374,15 @@ impl JoinedHost {
                 Duration::MAX
             };
             let renewed = block_on(async { timeout(limit, renewal).await })?;
-            attempts.note(wall_ms(), need(&kept), host.trusted().number());
-            // Without the file, the next command tries again.
+            attempts.note(wall_ms(), need(&stored), host.trusted().number());
+            // Ignore errors: without the saved back-off, the next command just tries again.
             fs::write(&path, serde_json::to_vec(&attempts).unwrap_or_default()).ok();
-            if let (Ok(Err(error)), false) = (renewed, own_need(&kept).is_usable()) {
+            if let (Ok(Err(error)), false) = (renewed, own_need(&stored).is_usable()) {
                 return Err(error);
             }
         }
-        let credentials = kept
-            .and_then(|kept| kept.credentials)
+        let credentials = stored
+            .and_then(|stored| stored.credentials)
             .unwrap_or_else(|| host.clone());
         parents
             .iter()
@@ -396,44 +399,44 @@ pub struct KnownReplicas {
 }
 
 impl KnownReplicas {
-    /// Returns the replicas known to the host of `credentials`, if they include an address in
-    /// `given`.
-    pub fn of(credentials: &Credentials, given: &[String]) -> Option<KnownReplicas> {
+    /// Returns this host's saved replica list, provided that it shares an address with `configured`
+    /// and so describes the same catalog.
+    pub fn of(credentials: &Credentials, configured: &[String]) -> Option<KnownReplicas> {
         let dir = account_dir(credentials)?;
         let known = read_lines(&dir.join(CATALOG))?;
-        given
+        configured
             .iter()
             .any(|address| known.contains(address))
             .then_some(KnownReplicas { dir })
     }
 
-    /// Adds replicas announced by a parent to the list of the host of `credentials`, if it is a
-    /// joined host.
-    pub fn learn(credentials: &Credentials, told: &[String]) {
-        let Some(dir) = account_dir(credentials).filter(|_| !told.is_empty()) else {
+    /// Adds the replicas that a parent has announced to this host's saved list. Does nothing unless
+    /// the host is a joined host.
+    pub fn learn(credentials: &Credentials, announced: &[String]) {
+        let Some(dir) = account_dir(credentials).filter(|_| !announced.is_empty()) else {
             return;
         };
-        let mut told = told.to_vec();
+        let mut announced = announced.to_vec();
         let extend = move || {
             let known = KnownReplicas::read(&dir);
-            // One correct replica is enough, because catalog clients then update the list
-            // themselves.
+            // Leave the list alone if it already has one of these replicas, because catalog clients
+            // then update it themselves.
             if !dir.join(ADDRESSES).exists()
-                || told
+                || announced
                     .iter()
                     .any(|address| known.contains(address) || address.contains(char::is_whitespace))
             {
                 return Ok(());
             }
-            told.extend(known);
-            told.truncate(muster_proto::limits::ADDRESSES_MAX);
-            KnownReplicas::write(&dir, &told)
+            announced.extend(known);
+            announced.truncate(muster_proto::limits::ADDRESSES_MAX);
+            KnownReplicas::write(&dir, &announced)
         };
-        // If this fails, the parent announces the replicas again on the next link.
+        // Ignore errors, because the parent announces the replicas again on the next connection.
         key_files::save(extend).ok();
     }
 
-    /// Returns the replicas that the account with the keys in `dir` remembers.
+    /// Reads the replica list in the key directory `dir`.
     pub fn read(dir: &Path) -> Vec<String> {
         read_lines(&dir.join(CATALOG)).unwrap_or_default()
     }
@@ -443,7 +446,7 @@ impl KnownReplicas {
         KnownReplicas::read(&self.dir)
     }
 
-    /// Saves `replicas` as the replica list of the account whose keys are in `dir`.
+    /// Saves `replicas` as the replica list in the key directory `dir`.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -455,11 +458,11 @@ impl KnownReplicas {
     /// token are kept, because they may be names that are reachable from more networks.
     pub fn update(&self, members: impl Iterator<Item = String>) -> Vec<String> {
         let read = |name| read_lines(&self.dir.join(name)).unwrap_or_default();
-        let (known, of_token) = (read(CATALOG), read(ADDRESSES));
+        let (known, token_addresses) = (read(CATALOG), read(ADDRESSES));
         let mut replicas = Vec::from_iter(
             known
                 .iter()
-                .filter(|address| of_token.contains(address))
+                .filter(|address| token_addresses.contains(address))
                 .cloned(),
         );
         for address in members.filter(|address| !address.contains(char::is_whitespace)) {
@@ -467,14 +470,14 @@ impl KnownReplicas {
         }
         if replicas != known && !replicas.is_empty() {
             let (dir, replicas) = (self.dir.clone(), replicas.clone());
-            // If this fails, the next process learns the replicas again.
+            // Ignore errors, because the next process learns the replicas again.
             key_files::save(move || KnownReplicas::write(&dir, &replicas)).ok();
         }
         replicas
     }
 }
 
-/// Reads the files that a process consults when it connects, so that no connection waits for a disk.
+/// Loads the files that are needed for dialling into the cache, so that no dial waits for a disk.
 pub(super) fn preload_addresses(credentials: &Credentials) {
     crate::endpoint::Proxy::of_ssh_tunnel();
     if let Some(dir) = account_dir(credentials) {
@@ -509,11 +512,11 @@ pub fn join_host<E: From<IdentityError>>(
     let addresses = addresses_to_redeem(dir, token);
     let credentials = block_on(join(token, &addresses, None, name))??;
     prepare()?;
-    let place = roles::prepare_role_dir(dir, &credentials)?;
-    credentials.save(&place)?;
+    let role_dir = roles::prepare_role_dir(dir, &credentials)?;
+    credentials.save(&role_dir)?;
     let host = JoinedHost {
         credentials,
-        dir: place,
+        dir: role_dir,
     };
     if host.roles().len() == 1 {
         write_lines(&dir.join(ADDRESSES), &[])?;
@@ -551,7 +554,7 @@ fn addresses_to_redeem(dir: &Path, token: &Token) -> Vec<SocketAddr> {
     }
 }
 
-/// Returns the role for which the account with the keys in `dir` has used this token already.
+/// Returns the role for which the key directory `dir` has already redeemed `token`, if any.
 pub fn joined_by(dir: &Path, token: &Token) -> Option<JoinedHost> {
     let wanted = Some(vec![digest_of(token)]);
     let mut roles = roles::open_all(dir).ok()?.into_iter();
@@ -560,12 +563,12 @@ pub fn joined_by(dir: &Path, token: &Token) -> Option<JoinedHost> {
     })
 }
 
-/// Returns the account's role `SITE/ROLE` if the token's authority still renews its certificate,
-/// and then saves the token's addresses. This call blocks.
+/// Checks that the account already has the role `SITE/ROLE` by renewing its certificate at the
+/// token's addresses. On success, saves those addresses and returns the role. This call blocks.
 pub fn confirm_role(dir: &Path, token: &Token, site_and_role: &str) -> Option<JoinedHost> {
     let mut roles = roles::open_all(dir).ok()?.into_iter();
-    let is_meant = |peer: &Peer| format!("{}/{}", peer.site, peer.role.as_str()) == site_and_role;
-    let host = roles.find(|host| is_meant(host.credentials.peer()))?;
+    let is_match = |peer: &Peer| format!("{}/{}", peer.site, peer.role.as_str()) == site_and_role;
+    let host = roles.find(|host| is_match(host.credentials.peer()))?;
     block_on(renew(&host.credentials, &addresses_to_redeem(dir, token)))
         .ok()?
         .ok()?;
@@ -591,8 +594,8 @@ fn read_lines(path: &Path) -> Option<Vec<String>> {
 
 fn write_lines(path: &Path, lines: &[String]) -> Result<(), IdentityError> {
     let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
-    let draft = path.with_extension(std::process::id().to_string());
-    let written = fs::write(&draft, text).and_then(|()| fs::rename(&draft, path));
+    let temp_path = path.with_extension(std::process::id().to_string());
+    let written = fs::write(&temp_path, text).and_then(|()| fs::rename(&temp_path, path));
     // Refresh the cache, so that this process's event loops see the new lines.
     key_files::read(path);
     written.map_err(|source| IdentityError::Disk {
@@ -614,7 +617,7 @@ const ADDRESSES: &str = "addresses";
 const CATALOG: &str = "catalog";
 const INVITATION: &str = "invitation";
 const ATTEMPTS: &str = "attempts";
-/// The time that a command with usable credentials waits for their renewal.
+/// How long a command whose credentials are still usable waits for their renewal.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a worker waits for its own credentials before it falls back to the shared credentials.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,4 +1,8 @@
-//! Renews or replaces the certificates of a process and its host when they are due (P7).
+//! Renews or replaces the certificates of a process and its host, so that certificates in use never
+//! expire (guarantee P7).
+//!
+//! A joined host, one that entered the federation by invitation, also stores credentials for its
+//! commands and shared credentials that workers use while the authority is unreachable.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -42,7 +46,8 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
                 }),
             );
         }
-        // The first renewal takes long while the authority is down, and workers must not wait for it.
+        // Publish the shared credentials before the first renewal, which is slow if the authority
+        // is down, so that workers need not wait for it.
         host.iter().for_each(|host| host.publish(&credentials));
         loop {
             let need = need_of(&credentials, host.as_ref());
@@ -64,7 +69,8 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Renews what is due, and returns the host's current credentials. This call blocks.
+/// Renews all certificates that are due, and returns the host's current credentials. This call
+/// blocks.
 fn renew_now(credentials: &Credentials) -> Option<HostUpkeep> {
     if credentials.has_authority() {
         credentials.certificate();
@@ -115,7 +121,7 @@ pub(super) async fn renew_or_replace(
     let Some(host) = host else {
         return renew(credentials, parents).await;
     };
-    // A worker gives up the shared key when it can.
+    // A worker that uses the shared key requests its own key instead of renewing.
     let wants_own_key =
         credentials.is_shared() && credentials.certified_peer() != *credentials.peer();
     let is_stranded_worker = credentials.peer().role == Role::Worker && !need.is_usable();
@@ -161,12 +167,12 @@ impl HostUpkeep {
     }
 
     fn all(&self) -> impl Iterator<Item = &Credentials> {
-        let kept = self
+        let stored = self
             .commands
             .iter()
             .chain(&self.shared)
-            .filter_map(|kept| kept.credentials.as_ref());
-        kept.chain(self.is_renewed.then_some(&self.host.credentials))
+            .filter_map(|stored| stored.credentials.as_ref());
+        stored.chain(self.is_renewed.then_some(&self.host.credentials))
     }
 
     fn publish(&self, process: &Credentials) {
@@ -175,7 +181,7 @@ impl HostUpkeep {
             process.set_shared(
                 self.shared
                     .as_ref()
-                    .and_then(|kept| kept.credentials.clone()),
+                    .and_then(|stored| stored.credentials.clone()),
             );
         }
     }
@@ -194,8 +200,8 @@ fn need_of(process: &Credentials, host: Option<&HostUpkeep>) -> Need {
             .as_ref()
             .map(|trust| credentials.trusted().learn(trust));
     }
-    let kept = host.commands.iter().chain(&host.shared).map(Kept::need);
-    kept.chain(host.all().map(Credentials::need))
+    let stored = host.commands.iter().chain(&host.shared).map(Kept::need);
+    stored.chain(host.all().map(Credentials::need))
         .fold(process.need(), Need::max)
 }
 
@@ -204,14 +210,14 @@ async fn renew_all(
     upkeep: Option<&mut HostUpkeep>,
 ) -> Result<(), IdentityError> {
     let parents = process.parents();
-    let own = renew_or_replace(
+    let own_result = renew_or_replace(
         process,
         upkeep.as_ref().map(|upkeep| &upkeep.host),
         &parents,
     )
     .await;
     let is_unreachable = matches!(
-        own,
+        own_result,
         Err(IdentityError::Unreachable(_) | IdentityError::Refused(CertificateRefusal::NoAuthority))
     );
     let Some(HostUpkeep {
@@ -221,16 +227,17 @@ async fn renew_all(
         ..
     }) = upkeep.filter(|upkeep| upkeep.is_renewed && !is_unreachable)
     else {
-        return own;
+        return own_result;
     };
     host.renew_own(Some(process), &parents).await?;
-    for kept in shared.iter_mut().chain(commands) {
-        host.renew_kept(kept, &parents).await?;
+    for stored in shared.iter_mut().chain(commands) {
+        host.renew_kept(stored, &parents).await?;
     }
-    own
+    own_result
 }
 
 /// How often to check a certificate that needs renewal.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The delay after a new trust list, which lets the list reach the authority's own processes.
+/// Delay before acting on a new list of trusted keys, so that the list can reach the authority's
+/// own processes first.
 const SETTLE: Duration = Duration::from_millis(100);

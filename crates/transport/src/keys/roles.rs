@@ -1,8 +1,8 @@
 //! The roles of an account that has joined a federation. The account has one certificate per role.
 //!
-//! The first role is stored in the key directory itself, where earlier releases expect it. An
-//! account holds only one of the three roles for people, so a new personal role replaces the
-//! previous one.
+//! The first role is stored in the key directory itself, where older releases expect it, and
+//! further roles in `roles/`. An account holds at most one of the personal roles (user, submitter
+//! and observer), so a new personal role replaces the previous one.
 
 use std::fs;
 use std::path::{Path, PathBuf};

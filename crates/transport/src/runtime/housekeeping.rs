@@ -1,7 +1,7 @@
 //! Polls files that other processes and hosts may change, with one thread for each file system.
 //!
-//! The polls of a file system run at whole seconds, so they share their wake-ups. They also reveal
-//! a stall while the process has nothing else to do.
+//! Each poll runs at multiples of its interval, so that polls on one file system share wake-ups.
+//! Polling also detects a stalled disk while the process is otherwise idle.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
@@ -14,7 +14,7 @@ use super::stalls::Disk;
 use super::{PerProcess, limits, lock};
 use crate::clock::Clock;
 
-/// The usual time between two polls.
+/// The default polling interval.
 pub const INTERVAL: Span = Span::secs(2);
 
 /// A function that polls files, and returns the time until its next call.
@@ -41,8 +41,8 @@ struct ScheduledPoll {
     due: Time,
 }
 
-/// Calls `poll` now and then repeatedly, until this future is dropped. Each call returns the
-/// polling interval.
+/// Calls `poll` immediately and then repeatedly, until this future is dropped. Each call returns
+/// the polling interval.
 pub async fn repeat(disk: Disk, poll: impl FnMut() -> Span + Send + 'static) {
     let function: Arc<PollFunction> = Arc::new(Mutex::new(poll));
     let poller = loop {
@@ -90,17 +90,17 @@ impl Schedule {
     fn run(&self) {
         let (clock, mut polls) = (Clock::start(), Vec::<ScheduledPoll>::new());
         loop {
-            let next = polls
+            let next_due = polls
                 .iter()
                 .map(|poll| poll.due)
                 .min()
                 .unwrap_or(clock.now() + INTERVAL);
-            let woken =
+            let wait_result =
                 self.changed
-                    .wait_timeout_while(lock(&self.state), clock.until(next), |state| {
+                    .wait_timeout_while(lock(&self.state), clock.until(next_due), |state| {
                         state.added.is_empty() && !state.is_closed
                     });
-            let (mut state, _) = woken.unwrap_or_else(PoisonError::into_inner);
+            let (mut state, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
             if state.is_closed {
                 return;
             }

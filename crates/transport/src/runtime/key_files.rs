@@ -1,7 +1,8 @@
 //! Reads and writes the small files of a key directory without blocking a daemon's event loop.
 //!
-//! Commands and daemons share the code that needs these files. A command accesses them directly. A
-//! daemon writes them in the background, and uses their last contents while it reads them again.
+//! Commands and daemons share the code that uses these files. In a command, the functions here
+//! access the disk directly. In a daemon, writes happen in the background, and reads return cached
+//! contents while the cache is refreshed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +20,7 @@ struct CachedFile {
     is_being_read: bool,
 }
 
-/// Returns the pool for key directories. It has one thread, so writes keep their order.
+/// Returns the thread pool for key files. It has one thread, so writes stay in order.
 pub fn pool() -> ThreadPool {
     static POOL: PerProcess<ThreadPool> = PerProcess::new(|| ThreadPool::new("key files", 1));
     POOL.with(|pool| pool.clone())
@@ -42,8 +43,8 @@ pub fn save<E: std::fmt::Display>(
     Ok(())
 }
 
-/// Returns the text of a file. On a daemon's event loop, only the first call for a path waits for
-/// the disk. Later calls return what the previous call has read.
+/// Returns a file's contents. On a daemon's event loop, only the first call for a path blocks.
+/// Later calls return the cached contents and start a background refresh.
 pub fn read(path: &Path) -> Option<String> {
     if is_daemon_loop()
         && let Some(cached) = lock(&CACHE).get_mut(path)
@@ -55,20 +56,21 @@ pub fn read(path: &Path) -> Option<String> {
     load(path)
 }
 
-/// Returns the current text of a file, or its last known text if the disk does not answer soon.
+/// Returns a file's current contents, or its cached contents if the read takes longer than
+/// `PATIENCE`.
 pub async fn read_fresh(path: PathBuf) -> Option<String> {
-    let known = lock(&CACHE)
+    let cached_text = lock(&CACHE)
         .get(&path)
         .and_then(|cached| cached.text.clone());
-    match known {
-        Some(known) => run_briefly(move || load(&path))
+    match cached_text {
+        Some(cached_text) => run_briefly(move || load(&path))
             .await
-            .unwrap_or(Some(known)),
+            .unwrap_or(Some(cached_text)),
         None => pool().run(move || load(&path)).await.ok()?,
     }
 }
 
-/// Runs `work` in the pool, and returns `None` if the disk does not answer soon.
+/// Runs `work` in the pool. Returns `None` if it takes longer than `PATIENCE`.
 pub async fn run_briefly<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
@@ -87,7 +89,8 @@ fn load(path: &Path) -> Option<String> {
     text
 }
 
-/// The last known contents of each file. There are only a few files per key directory.
+/// The last known contents of each file. Entries are never evicted, because a key directory has
+/// only a few files.
 static CACHE: Mutex<BTreeMap<PathBuf, CachedFile>> = Mutex::new(BTreeMap::new());
 
 const PATIENCE: Duration = Duration::from_millis(200);

@@ -1,4 +1,4 @@
-//! Handles the per-user limits on threads and descriptors: retries when a limit is reached, and
+//! Copes with `ulimit` limits on threads and file descriptors: retries when a limit is reached, and
 //! names the limit in messages.
 
 use std::io;
@@ -13,10 +13,10 @@ use rustix::process::{Resource, getrlimit};
 use super::lock;
 use crate::clock::wall_ms;
 
-/// The pause before a refused thread or descriptor is requested again.
+/// Delay before retrying after a thread or file descriptor could not be created.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Returns the text of an error, with the limits that may have caused it.
+/// Formats an error, adding the current values of the limits that may have caused it.
 pub fn describe(error: &io::Error) -> String {
     let value = |resource, unit: u64| {
         getrlimit(resource)
@@ -50,7 +50,7 @@ pub fn lacks_descriptors(error: &io::Error) -> bool {
     )
 }
 
-/// Warns that the process waits for a thread or descriptor, at most once a minute.
+/// Warns, at most once a minute, that the process has hit a limit on threads or file descriptors.
 pub fn note_refusal(error: &io::Error) {
     static WARNED_MS: AtomicU64 = AtomicU64::new(0);
     if wall_ms().abs_diff(WARNED_MS.load(Ordering::Relaxed)) >= 60_000 {
@@ -69,7 +69,7 @@ pub fn pause_after(error: &io::Error) {
     thread::sleep(RETRY_PAUSE);
 }
 
-/// Starts a thread like [`thread::spawn`], but blocks instead of panicking while the system refuses.
+/// Like [`thread::spawn`], but retries instead of panicking if the thread cannot be created.
 pub fn spawn_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     let shared = Arc::new(Mutex::new(Some(work)));
     loop {
@@ -83,9 +83,11 @@ pub fn spawn_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
     }
 }
 
-/// Returns how many large files a process may receive at once. It may send twice as many streams.
+/// Returns how many large files a process may receive at once. Twice as many streams may be sent at
+/// once.
 ///
-/// A transfer has up to three descriptors, so about half of the limit stays free for connections.
+/// A transfer uses up to three file descriptors, so this leaves about half of the limit for
+/// connections.
 pub fn transfers_max() -> usize {
     getrlimit(Resource::Nofile)
         .current

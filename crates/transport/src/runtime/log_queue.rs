@@ -8,11 +8,12 @@ use std::sync::{LazyLock, OnceLock};
 use super::stalls::Disk;
 use super::{FLUSH_TIMEOUT, ThreadPool};
 
-/// Standard error. After [`start`], each write is queued, and is dropped if the queue is full.
+/// A writer for standard error. After [`start`], writes are queued, and dropped if the queue is
+/// full.
 #[derive(Clone, Copy, Debug)]
 pub struct LogWriter;
 
-/// Starts the thread. Lines from before this call have already been written.
+/// Starts the log thread. Until this is called, lines are written synchronously.
 pub fn start() {
     QUEUE
         .get_or_init(|| ThreadPool::new("log", 1))
@@ -46,7 +47,7 @@ impl Write for LogWriter {
 }
 
 fn write_line(line: &[u8]) {
-    // There is no other place to report a failure.
+    // Ignore write errors, because there is nowhere else to report them.
     let write = || drop(io::stderr().write_all(line));
     match &*LOG_DISK {
         Some(disk) => disk.watch(write),
@@ -64,7 +65,7 @@ static QUEUE: OnceLock<ThreadPool> = OnceLock::new();
 
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
-/// The disk of the log, unless the log is a pipe or a terminal.
+/// The disk that holds the log file, or `None` if standard error is a pipe or terminal.
 static LOG_DISK: LazyLock<Option<Disk>> = LazyLock::new(|| {
     let path = fs::read_link("/proc/self/fd/2").ok()?;
     path.is_file().then(|| Disk::of(&path))

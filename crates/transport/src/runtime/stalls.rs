@@ -1,7 +1,7 @@
-//! Notices file systems that do not answer.
+//! Detects file systems that have stopped responding.
 //!
-//! A thread wraps each call that should be quick in [`Disk::watch`]. The event loop sees which calls
-//! have not returned, without touching a disk itself.
+//! Threads wrap file system calls that should be quick in [`Disk::watch`]. The event loop can then
+//! see which calls are stuck, without touching a disk itself.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -15,7 +15,7 @@ use muster_proto::space::StalledDisk;
 use super::lock;
 use crate::clock::Clock;
 
-/// A file system, named by a directory that the process uses on it.
+/// A file system, with a directory on it that is used in messages.
 #[derive(Clone, Debug)]
 pub struct Disk {
     dir: Arc<Path>,
@@ -29,9 +29,9 @@ impl Disk {
     /// Identifies the file system of a path, which need not exist yet. This call may block.
     pub fn of(path: &Path) -> Disk {
         let dir = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let found = dir.ancestors().find_map(|above| above.metadata().ok());
+        let metadata = dir.ancestors().find_map(|ancestor| ancestor.metadata().ok());
         Disk {
-            device: found.map_or(0, |found| found.dev()),
+            device: metadata.map_or(0, |metadata| metadata.dev()),
             dir: dir.into(),
         }
     }
@@ -43,7 +43,8 @@ impl Disk {
         calls()
     }
 
-    /// Waits until the file system answers, before work that is too long to be watched.
+    /// Makes one quick, watched call to detect a stall. Use this before work that takes too long to
+    /// be watched itself.
     pub fn probe(&self) {
         self.watch(|| rustix::fs::statvfs(&*self.dir).ok());
     }
@@ -52,7 +53,7 @@ impl Disk {
     pub fn is_stalled(&self) -> bool {
         lock(&CALLS)
             .values()
-            .any(|(disk, began)| disk.device == self.device && age(began) >= DISK_SILENCE_MAX)
+            .any(|(disk, started)| disk.device == self.device && age(started) >= DISK_SILENCE_MAX)
     }
 
     fn begin_call(&self) -> CallGuard {
@@ -69,23 +70,23 @@ impl Drop for CallGuard {
     }
 }
 
-/// Returns each stalled file system once, with its oldest call.
+/// Returns one entry per stalled file system, with the age of its oldest stuck call.
 pub fn stalled_disks() -> Vec<StalledDisk> {
     let mut by_device = BTreeMap::new();
-    for (disk, began) in lock(&CALLS)
+    for (disk, started) in lock(&CALLS)
         .values()
-        .filter(|(_, began)| age(began) >= DISK_SILENCE_MAX)
+        .filter(|(_, started)| age(started) >= DISK_SILENCE_MAX)
     {
         by_device
             .entry(disk.device)
-            .or_insert_with(|| StalledDisk::new(&disk.dir.to_string_lossy(), age(began)));
+            .or_insert_with(|| StalledDisk::new(&disk.dir.to_string_lossy(), age(started)));
     }
     by_device.into_values().collect()
 }
 
-fn age(began: &Clock) -> Span {
-    Span(began.now().0)
+fn age(started: &Clock) -> Span {
+    Span(started.now().0)
 }
 
-/// The calls in progress, oldest first. There are no more than the process has threads.
+/// The watched calls in progress, oldest first. Its size is bounded by the number of threads.
 static CALLS: Mutex<BTreeMap<u64, (Disk, Clock)>> = Mutex::new(BTreeMap::new());

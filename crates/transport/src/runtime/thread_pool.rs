@@ -1,7 +1,7 @@
 //! A bounded pool of threads for calls that may block.
 //!
-//! Tokio has only one such pool for all disks, panics if its first thread is refused, and waits for
-//! stalled calls when the process exits.
+//! Tokio's blocking pool is not used because all disks would share it, it panics if its first
+//! thread cannot be created, and it waits for stalled calls when the process exits.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
@@ -18,11 +18,11 @@ use tokio::time::{Sleep, sleep};
 
 use super::{limits, lock};
 
-/// Starts jobs in order. Threads start when they are needed, and all but one exit when they are idle.
+/// Runs jobs in FIFO order. Threads start on demand, and all but one exit when idle.
 #[derive(Clone, Debug)]
 pub struct ThreadPool(Arc<PoolOwner>);
 
-/// Lets the last thread exit when the pool is dropped.
+/// Closes the pool when the last `ThreadPool` clone is dropped, so that its last thread exits.
 #[derive(Debug)]
 struct PoolOwner(Arc<Shared>);
 
@@ -47,7 +47,7 @@ struct PoolState {
 #[derive(Debug)]
 pub struct BlockingTask<T> {
     result: oneshot::Receiver<T>,
-    /// Set while the system refuses the pool's first thread.
+    /// Set while the pool has no thread because none could be created.
     retry: Option<StartRetry>,
 }
 
@@ -62,7 +62,8 @@ struct StartRetry {
 #[error("a background job has panicked")]
 pub struct JobPanicked;
 
-/// A value that is dropped in a pool, because closing a file waits for its file server.
+/// Wraps a value so that it is dropped on a pool thread, because closing a file can block on a file
+/// server.
 #[derive(Debug)]
 pub struct DropOn<T: Send + 'static> {
     value: Option<T>,
@@ -70,7 +71,7 @@ pub struct DropOn<T: Send + 'static> {
 }
 
 impl ThreadPool {
-    /// Creates a pool whose threads have this name.
+    /// Creates a pool of up to `threads_max` threads called `name`.
     pub fn new(name: &'static str, threads_max: usize) -> ThreadPool {
         ThreadPool(Arc::new(PoolOwner(Arc::new(Shared {
             name,
@@ -82,7 +83,7 @@ impl ThreadPool {
         }))))
     }
 
-    /// Waits for a place in the queue, and then for the result of `work`.
+    /// Waits for space in the queue, runs `work`, and returns its result.
     ///
     /// # Errors
     /// Fails if `work` panics.
@@ -90,9 +91,9 @@ impl ThreadPool {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JobPanicked> {
-        let place = Arc::clone(&self.shared().places).acquire_owned().await;
+        let permit = Arc::clone(&self.shared().places).acquire_owned().await;
         self.spawn(move || {
-            drop(place);
+            drop(permit);
             work()
         })
         .await
@@ -100,11 +101,11 @@ impl ThreadPool {
 
     /// Queues work whose result is not needed. Returns false if the queue is full.
     pub fn try_spawn(&self, work: impl FnOnce() + Send + 'static) -> bool {
-        let Ok(place) = Arc::clone(&self.shared().places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.shared().places).try_acquire_owned() else {
             return false;
         };
         self.shared().push(Box::new(move || {
-            drop(place);
+            drop(permit);
             work();
         }));
         true
@@ -185,7 +186,8 @@ impl Shared {
             while let Some(job) = state.jobs.pop_front() {
                 state.running += 1;
                 drop(state);
-                // The caller learns of a panic because the job drops its sender.
+                // Keep the thread alive after a panic. The caller notices it because the job's
+                // sender is dropped.
                 catch_unwind(AssertUnwindSafe(job)).ok();
                 state = lock(&self.state);
                 state.running -= 1;
@@ -193,15 +195,15 @@ impl Shared {
             if state.running == 0 {
                 self.finished.notify_all();
             }
-            let patience = if state.threads > 1 {
+            let idle_timeout = if state.threads > 1 {
                 IDLE_TIMEOUT
             } else {
                 Duration::MAX
             };
-            let woken = self.queued.wait_timeout_while(state, patience, |state| {
+            let wait_result = self.queued.wait_timeout_while(state, idle_timeout, |state| {
                 state.jobs.is_empty() && !state.is_closed
             });
-            state = woken.unwrap_or_else(PoisonError::into_inner).0;
+            state = wait_result.unwrap_or_else(PoisonError::into_inner).0;
             if state.jobs.is_empty() && (state.is_closed || state.threads > 1) {
                 state.threads -= 1;
                 return;
@@ -258,7 +260,7 @@ impl From<JobPanicked> for io::Error {
 }
 
 impl<T: Send> DropOn<T> {
-    /// Returns the value, which the caller now has to drop on a thread that may block.
+    /// Unwraps the value. The caller must then drop it on a thread that may block.
     pub fn into_inner(mut self) -> T {
         self.value.take().expect("only a drop takes the value")
     }

@@ -80,7 +80,8 @@ impl Home {
         self.join(&token, None).await.unwrap()
     }
 
-    /// Connects a peer, and returns why its link has ended, if it ends soon.
+    /// Connects to the master with `credentials`. Returns the reason if the connection fails or is
+    /// closed promptly, and `None` if it is accepted.
     async fn refusal(&mut self, credentials: &Credentials) -> Option<String> {
         let dialled = dial(
             self.address(),
@@ -112,48 +113,48 @@ fn refused(joined: Result<Credentials, IdentityError>) -> CertificateRefusal {
 
 #[tokio::test]
 async fn an_invitation_is_good_for_one_certificate() {
-    let mut home = Home::new();
-    let token = home.invite(Role::Foreman, "nd", 60_000);
-    let joined = home.join(&token, None).await.unwrap();
+    let mut federation = Home::new();
+    let token = federation.invite(Role::Foreman, "nd", 60_000);
+    let joined = federation.join(&token, None).await.unwrap();
     assert_eq!(joined.peer(), &peer(Role::Foreman, "nd", "head"));
-    assert_eq!(home.refusal(&joined).await, None);
-    let again = home.join(&token, None).await;
+    assert_eq!(federation.refusal(&joined).await, None);
+    let again = federation.join(&token, None).await;
     assert_eq!(refused(again), CertificateRefusal::UnknownInvitation);
-    assert_eq!(home.authority.members().unwrap().len(), 1);
-    assert_eq!(home.authority.invitations().unwrap(), []);
+    assert_eq!(federation.authority.members().unwrap().len(), 1);
+    assert_eq!(federation.authority.invitations().unwrap(), []);
 }
 
 #[tokio::test]
 async fn invitations_that_are_not_valid_are_refused() {
-    let home = Home::new();
-    let expired = home.invite(Role::Foreman, "nd", 0);
+    let federation = Home::new();
+    let expired = federation.invite(Role::Foreman, "nd", 0);
     tokio::time::sleep(Duration::from_millis(2)).await;
     assert_eq!(
-        refused(home.join(&expired, None).await),
+        refused(federation.join(&expired, None).await),
         CertificateRefusal::ExpiredInvitation
     );
-    let foreman = home.invite(Role::Foreman, "nd", 60_000);
-    let as_master = refused(home.join(&foreman, Some(Role::Master)).await);
+    let foreman = federation.invite(Role::Foreman, "nd", 60_000);
+    let as_master = refused(federation.join(&foreman, Some(Role::Master)).await);
     assert!(matches!(as_master, CertificateRefusal::NotAllowed { .. }));
     assert!(
-        home.join(&foreman, Some(Role::Foreman)).await.is_ok(),
+        federation.join(&foreman, Some(Role::Foreman)).await.is_ok(),
         "it was not used up"
     );
     let other = Home::new();
-    let alien = other.invite(Role::Foreman, "nd", 60_000);
-    let why = home.join(&alien, None).await.expect_err("it is refused");
-    assert!(why.to_string().contains("another federation"), "{why}");
+    let foreign_token = other.invite(Role::Foreman, "nd", 60_000);
+    let reason = federation.join(&foreign_token, None).await.expect_err("it is refused");
+    assert!(reason.to_string().contains("another federation"), "{reason}");
 }
 
 #[tokio::test]
 async fn a_foreman_gets_certificates_for_its_site_alone() {
-    let mut home = Home::new();
-    let foreman = home.foreman().await;
-    let address = [home.address()];
+    let mut federation = Home::new();
+    let foreman = federation.foreman().await;
+    let address = [federation.address()];
     let worker = derive(&foreman, &peer(Role::Worker, "nd", "w1"), &address)
         .await
         .unwrap();
-    assert_eq!(home.refusal(&worker).await, None);
+    assert_eq!(federation.refusal(&worker).await, None);
     assert_eq!(worker.keys()[1], foreman.keys()[0]);
     for wanted in [
         peer(Role::Worker, "other", "w1"),
@@ -176,59 +177,59 @@ async fn a_foreman_gets_certificates_for_its_site_alone() {
 
 #[tokio::test]
 async fn certificate_requests_are_forwarded_to_parents() {
-    let home = Home::new();
-    let foreman = home.foreman().await;
-    foreman.add_parent(home.address());
+    let federation = Home::new();
+    let foreman = federation.foreman().await;
+    foreman.add_parent(federation.address());
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
-    let token = home.invite(Role::Worker, "nd", 60_000);
+    let token = federation.invite(Role::Worker, "nd", 60_000);
     let joined = join(&token, &[listener.local_address()], None, "w1")
         .await
         .unwrap();
     assert_eq!(joined.peer(), &peer(Role::Worker, "nd", "w1"));
     renew(&joined, &[listener.local_address()]).await.unwrap();
-    let alone = home.foreman().await;
-    let alone = listen(LOOPBACK, &alone, &ROLES).unwrap();
-    let refusal = renew(&joined, &[alone.local_address()]).await;
+    let isolated = federation.foreman().await;
+    let isolated = listen(LOOPBACK, &isolated, &ROLES).unwrap();
+    let refusal = renew(&joined, &[isolated.local_address()]).await;
     let refusal = refusal.expect_err("nobody can sign");
     assert!(refusal.to_string().contains("authority's key"), "{refusal}");
 }
 
 #[tokio::test]
 async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
-    let mut home = Home::new();
-    let foreman = home.foreman().await;
-    let address = [home.address()];
+    let mut federation = Home::new();
+    let foreman = federation.foreman().await;
+    let address = [federation.address()];
     let worker = derive(&foreman, &peer(Role::Worker, "nd", "w1"), &address)
         .await
         .unwrap();
     let dialled = dial(address[0], &worker, LinkKind::Control, &[Role::Master]);
-    let near = dialled.await.unwrap();
-    let far = home.master.accept().await.unwrap();
-    let members: Vec<JoinedMember> = home.authority.members().unwrap();
-    home.authority.revoke(&members, "laptop stolen").unwrap();
-    // A real master rereads the trust list by itself every few seconds.
-    far.trusted().reread();
-    far.close_when_revoked().await;
+    let worker_link = dialled.await.unwrap();
+    let master_link = federation.master.accept().await.unwrap();
+    let members: Vec<JoinedMember> = federation.authority.members().unwrap();
+    federation.authority.revoke(&members, "laptop stolen").unwrap();
+    // Reload the revocations by hand. A real master does this every few seconds.
+    master_link.trusted().reread();
+    master_link.close_when_revoked().await;
     assert_eq!(
-        near.closed().await,
+        worker_link.closed().await,
         CloseReason::Revoked("laptop stolen".to_owned())
     );
     for credentials in [&foreman, &worker] {
-        let why = home.refusal(credentials).await.expect("it is refused");
-        assert!(why.contains("is revoked: laptop stolen"), "{why}");
+        let reason = federation.refusal(credentials).await.expect("it is refused");
+        assert!(reason.contains("is revoked: laptop stolen"), "{reason}");
         let renewal = renew(credentials, &address)
             .await
             .expect_err("it is refused");
         assert!(renewal.to_string().contains("laptop stolen"), "{renewal}");
     }
     assert_eq!(
-        home.refusal(&home.foreman().await).await,
+        federation.refusal(&federation.foreman().await).await,
         None,
         "it can be invited again"
     );
-    // The other side refuses a revoked parent as well.
+    // A dialer also refuses a listener whose key is revoked.
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
-    let master = home
+    let master = federation
         .authority
         .issue(&peer(Role::Worker, "nd", "w2"))
         .unwrap();
@@ -247,37 +248,37 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
 
 #[tokio::test]
 async fn old_certificates_work_until_the_rotation_finishes() {
-    let mut home = Home::new();
-    let foreman = home.foreman().await;
-    let late = home.foreman().await;
-    home.authority.rotate().unwrap();
+    let mut federation = Home::new();
+    let foreman = federation.foreman().await;
+    let late_foreman = federation.foreman().await;
+    federation.authority.rotate().unwrap();
     assert_eq!(
-        home.refusal(&foreman).await,
+        federation.refusal(&foreman).await,
         None,
         "the old certificate is still good"
     );
     assert_eq!(foreman.need(), Need::Nothing);
-    renew(&foreman, &[home.address()]).await.unwrap();
-    let authority = open(home.dir.path());
-    let of_earlier = |authority: &Authority| {
+    renew(&foreman, &[federation.address()]).await.unwrap();
+    let authority = open(federation.dir.path());
+    let count_old_certificates = |authority: &Authority| {
         let members = authority.members().unwrap();
         members
             .iter()
             .filter(|member| member.predates_rotation)
             .count()
     };
-    assert_eq!(of_earlier(&authority), 1);
+    assert_eq!(count_old_certificates(&authority), 1);
     authority.finish_rotation().unwrap();
-    home.authority = authority;
-    let credentials = home
+    federation.authority = authority;
+    let credentials = federation
         .authority
         .issue(&peer(Role::Master, "home", "m"))
         .unwrap();
-    home.master = listen(LOOPBACK, &credentials, &ROLES).unwrap();
-    assert_eq!(home.refusal(&foreman).await, None);
-    assert!(home.refusal(&late).await.is_some());
+    federation.master = listen(LOOPBACK, &credentials, &ROLES).unwrap();
+    assert_eq!(federation.refusal(&foreman).await, None);
+    assert!(federation.refusal(&late_foreman).await.is_some());
     // The foreman that missed the rotation can no longer renew its certificate.
-    let renewal = renew(&late, &[home.address()])
+    let renewal = renew(&late_foreman, &[federation.address()])
         .await
         .expect_err("it needs an invitation");
     assert!(
@@ -290,29 +291,29 @@ async fn old_certificates_work_until_the_rotation_finishes() {
 
 #[tokio::test]
 async fn a_member_that_has_missed_its_new_certificate_is_not_shut_out_by_the_end_of_a_rotation() {
-    let home = Home::new();
-    let foreman = home.foreman().await;
-    home.authority.rotate().unwrap();
+    let federation = Home::new();
+    let foreman = federation.foreman().await;
+    federation.authority.rotate().unwrap();
     let copy = Credentials::from_pem(&foreman.to_pem()).unwrap();
-    renew(&copy, &[home.address()]).await.unwrap();
-    let authority = open(home.dir.path());
+    renew(&copy, &[federation.address()]).await.unwrap();
+    let authority = open(federation.dir.path());
     assert!(!authority.members().unwrap()[0].predates_rotation);
     authority.finish_rotation().unwrap();
 
-    let worker = derive(&foreman, &peer(Role::Worker, "nd", "w"), &[home.address()]).await;
+    let worker = derive(&foreman, &peer(Role::Worker, "nd", "w"), &[federation.address()]).await;
     assert_eq!(worker.unwrap().need(), Need::Nothing);
     assert_eq!(foreman.need(), Need::Replacement);
-    renew(&foreman, &[home.address()]).await.unwrap();
+    renew(&foreman, &[federation.address()]).await.unwrap();
     assert_eq!(foreman.need(), Need::Nothing);
 }
 
 #[tokio::test]
 async fn a_foreman_that_is_cut_off_has_credentials_for_any_number_of_its_workers() {
-    let mut home = Home::new();
-    let foreman = home.foreman().await;
+    let mut federation = Home::new();
+    let foreman = federation.foreman().await;
     let shared = peer(Role::Worker, "nd", SHARED_WORKER);
     foreman.set_shared(Some(
-        derive(&foreman, &shared, &[home.address()]).await.unwrap(),
+        derive(&foreman, &shared, &[federation.address()]).await.unwrap(),
     ));
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
     let address = [listener.local_address()];
@@ -328,31 +329,31 @@ async fn a_foreman_that_is_cut_off_has_credentials_for_any_number_of_its_workers
     for number in 0..20 {
         let wanted = peer(Role::Worker, "nd", &format!("w{number}"));
         let worker = derive(&foreman, &wanted, &address).await.unwrap();
-        let _link = dial(home.address(), &worker, LinkKind::Control, &[Role::Master])
+        let _link = dial(federation.address(), &worker, LinkKind::Control, &[Role::Master])
             .await
             .unwrap();
-        assert_eq!(home.master.accept().await.unwrap().peer(), &wanted);
+        assert_eq!(federation.master.accept().await.unwrap().peer(), &wanted);
         workers.push(worker);
     }
 
-    home.authority
-        .revoke(&home.authority.members().unwrap(), "campus left")
+    federation.authority
+        .revoke(&federation.authority.members().unwrap(), "campus left")
         .unwrap();
-    let why = home
+    let reason = federation
         .refusal(&workers[0])
         .await
         .expect("it is revoked with its campus");
-    assert!(why.contains("campus left"), "{why}");
+    assert!(reason.contains("campus left"), "{reason}");
 }
 
 #[tokio::test]
 async fn a_person_cannot_choose_a_taken_or_reserved_name_and_keeps_the_invitation() {
-    let home = Home::new();
-    let address = [home.address()];
-    let token = home.invite(Role::Submitter, "people", 60_000);
+    let federation = Home::new();
+    let address = [federation.address()];
+    let token = federation.invite(Role::Submitter, "people", 60_000);
     join(&token, &address, None, "alex").await.unwrap();
 
-    let token = home.invite(Role::Submitter, "people", 60_000);
+    let token = federation.invite(Role::Submitter, "people", 60_000);
     for name in ["alex", "ALEX", "owner"] {
         assert!(
             refused(join(&token, &address, None, name).await).is_name_taken(),
@@ -368,7 +369,7 @@ async fn a_person_cannot_choose_a_taken_or_reserved_name_and_keeps_the_invitatio
         name: Some("alex".to_owned()),
         expires_ms: wall_ms() + 60_000,
     };
-    let token = home.authority.invite(&named, 1, &[], &[]).unwrap();
+    let token = federation.authority.invite(&named, 1, &[], &[]).unwrap();
     assert_eq!(
         join(&token, &address, None, "any")
             .await
@@ -381,8 +382,8 @@ async fn a_person_cannot_choose_a_taken_or_reserved_name_and_keeps_the_invitatio
 
 #[tokio::test]
 async fn a_process_without_a_link_is_told_of_a_rotation_by_its_federation_only() {
-    let home = Home::new();
-    let foreman = home.foreman().await;
+    let federation = Home::new();
+    let foreman = federation.foreman().await;
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
     let user = peer(Role::User, "home", "u");
     let other = Home::new();
@@ -395,26 +396,26 @@ async fn a_process_without_a_link_is_told_of_a_rotation_by_its_federation_only()
     .await;
     assert_eq!(foreman.need(), Need::Nothing);
 
-    home.authority.rotate().unwrap();
-    let told = tell(
-        &open(home.dir.path()).issue(&user).unwrap(),
+    federation.authority.rotate().unwrap();
+    let recipient = tell(
+        &open(federation.dir.path()).issue(&user).unwrap(),
         listener.local_address(),
     )
     .await;
-    assert_eq!(told.map(|(peer, _)| peer).as_ref(), Some(foreman.peer()));
+    assert_eq!(recipient.map(|(peer, _)| peer).as_ref(), Some(foreman.peer()));
     assert_eq!(foreman.need(), Need::UrgentRenewal);
 }
 
 #[tokio::test]
 async fn a_backup_has_the_key_the_members_and_the_revocations() {
-    let home = Home::new();
-    let revoked = home.foreman().await;
-    home.authority
-        .revoke(&home.authority.members().unwrap(), "lost")
+    let federation = Home::new();
+    let revoked = federation.foreman().await;
+    federation.authority
+        .revoke(&federation.authority.members().unwrap(), "lost")
         .unwrap();
-    let member = home.foreman().await;
-    let file = home.dir.path().join("backup");
-    home.authority.write_backup(&file, "sites").unwrap();
+    let member = federation.foreman().await;
+    let file = federation.dir.path().join("backup");
+    federation.authority.write_backup(&file, "sites").unwrap();
     let text = std::fs::read_to_string(&file).unwrap();
     let restore = |text: &str, dir: &Path| {
         restore_backup::<IdentityError>(text, &dir.join("keys"), || panic!("it has no other keys"))
@@ -432,9 +433,9 @@ async fn a_backup_has_the_key_the_members_and_the_revocations() {
     let master = listen(LOOPBACK, &credentials, &ROLES).unwrap();
     renew(&member, &[master.local_address()]).await.unwrap();
     assert!(renew(&revoked, &[master.local_address()]).await.is_err());
-    home.authority.rotate().unwrap();
+    federation.authority.rotate().unwrap();
     assert!(matches!(
-        restore(&text, home.dir.path()),
+        restore(&text, federation.dir.path()),
         Err(IdentityError::Outdated)
     ));
 }

@@ -1,4 +1,5 @@
-//! Tests of peers that a listener must reject, and of how their connections are closed.
+//! Test cases for peers that a listener must reject, each with its expected close reason and log
+//! message.
 
 use super::*;
 
@@ -11,19 +12,19 @@ pub(super) struct Case {
     protocols: Vec<Vec<u8>>,
     /// The close reason that the hostile peer must see.
     pub(super) reason: CloseReason,
-    /// The line that the log must contain.
+    /// Text that the listener's log line must contain.
     pub(super) line: &'static str,
 }
 
 impl Case {
     fn new(
-        what: &'static str,
+        description: &'static str,
         certificate: Option<Shown>,
         reason: CloseReason,
         line: &'static str,
     ) -> Case {
         Case {
-            what,
+            what: description,
             certificate,
             protocols: vec![b"muster/1".to_vec()],
             reason,
@@ -32,28 +33,28 @@ impl Case {
     }
 }
 
-pub(super) fn hostile_cases(world: &World, alien: &World) -> Vec<Case> {
-    let mut cases = bad_signatures(world, alien);
+pub(super) fn hostile_cases(world: &World, other_world: &World) -> Vec<Case> {
+    let mut cases = bad_signatures(world, other_world);
     cases.extend(bad_names(world));
     cases.extend(bad_protocols(world));
     cases
 }
 
-fn bad_signatures(world: &World, alien: &World) -> Vec<Case> {
+fn bad_signatures(world: &World, other_world: &World) -> Vec<Case> {
     let refused = |alert| CloseReason::Refused { alert };
     let out_of_date = CloseReason::NotValidToday(
         "the peer finds this process's certificate not valid yet, or expired".to_owned(),
     );
-    let good = || sans(&[world.uri("cern/worker/w1")]);
+    let valid = || sans(&[world.uri("cern/worker/w1")]);
     let expired = world.forge(|params| {
-        params.subject_alt_names = good();
+        params.subject_alt_names = valid();
         params.not_after = rcgen::date_time_ymd(2020, 1, 1);
     });
-    let early = world.forge(|params| {
-        params.subject_alt_names = good();
+    let not_yet_valid = world.forge(|params| {
+        params.subject_alt_names = valid();
         params.not_before = rcgen::date_time_ymd(2500, 1, 1);
     });
-    let stranger = parts(&alien.credentials(&worker()));
+    let foreign_certificate = parts(&other_world.credentials(&worker()));
     vec![
         Case::new(
             "a certificate that is good for requests only",
@@ -69,7 +70,7 @@ fn bad_signatures(world: &World, alien: &World) -> Vec<Case> {
         ),
         Case::new(
             "an alien authority",
-            Some(stranger),
+            Some(foreign_certificate),
             refused(48),
             "another federation",
         ),
@@ -87,7 +88,7 @@ fn bad_signatures(world: &World, alien: &World) -> Vec<Case> {
         ),
         Case::new(
             "a leaf of the future",
-            Some(early),
+            Some(not_yet_valid),
             out_of_date,
             "not valid yet",
         ),
@@ -107,64 +108,64 @@ fn applicant() -> Shown {
 }
 
 fn bad_names(world: &World) -> Vec<Case> {
-    let (alien, role) = (
+    let (alien_reason, wrong_role_reason) = (
         CloseReason::Closed(CloseCode::Alien),
         CloseReason::Closed(CloseCode::WrongRole),
     );
     let named = |rest: &[&str]| rest.iter().map(|rest| world.uri(rest)).collect::<Vec<_>>();
-    let elsewhere = vec!["muster://0123456789abcdef/cern/worker/w1".to_owned()];
+    let foreign_uri = vec!["muster://0123456789abcdef/cern/worker/w1".to_owned()];
     [
         (
             "the wrong role",
             named(&["cern/master/w1"]),
-            &role,
+            &wrong_role_reason,
             "cern/master/w1 may not connect here",
         ),
         (
             "two URIs",
             named(&["cern/worker/w1", "cern/worker/w2"]),
-            &alien,
+            &alien_reason,
             "2 URIs where one is allowed",
         ),
-        ("no URI", vec![], &alien, "carries no muster:// URI"),
+        ("no URI", vec![], &alien_reason, "carries no muster:// URI"),
         (
             "another federation",
-            elsewhere,
-            &alien,
+            foreign_uri,
+            &alien_reason,
             "another federation",
         ),
         (
             "an unknown role",
             named(&["cern/chief/w1"]),
-            &alien,
+            &alien_reason,
             "has an unknown role",
         ),
         (
             "a name that climbs",
             named(&["../worker/w1"]),
-            &alien,
+            &alien_reason,
             "invalid site or name",
         ),
     ]
-    .map(|(what, uris, reason, line)| {
+    .map(|(description, uris, reason, line)| {
         let certificate = world.forge(|params| params.subject_alt_names = sans(&uris));
-        Case::new(what, Some(certificate), reason.clone(), line)
+        Case::new(description, Some(certificate), reason.clone(), line)
     })
     .into()
 }
 
 fn bad_protocols(world: &World) -> Vec<Case> {
-    let good = || Some(parts(&world.credentials(&worker())));
+    let valid = || Some(parts(&world.credentials(&worker())));
     [
         ("another protocol", vec![b"h3".to_vec()]),
         ("a later protocol", vec![b"muster/2".to_vec()]),
         ("no protocol", vec![]),
     ]
-    .map(|(what, protocols)| {
+    .map(|(description, protocols)| {
         let reason = CloseReason::Refused { alert: 120 };
         Case {
             protocols,
-            ..Case::new(what, good(), reason, "any known protocol")
+            ..Case::new(description, valid(), reason, "any known protocol")
         }
     })
     .into()
@@ -198,7 +199,8 @@ pub(super) async fn knock(address: SocketAddr, world: &World, case: &Case) -> Cl
     }
 }
 
-/// The first datagram of a handshake that the sender does not continue.
+/// Captures the first datagram of a real handshake, so that a test can start a handshake and never
+/// finish it.
 pub(super) async fn first_packet_of_a_dialer(world: &World) -> Vec<u8> {
     let sink = UdpSocket::bind(LOOPBACK).await.unwrap();
     let (address, credentials) = (sink.local_addr().unwrap(), world.credentials(&worker()));

@@ -67,9 +67,9 @@ fn a_certificate_names_at_most_one_peer() {
             expected,
             "{uris:?}"
         );
-        let followed = CertificateDer::from([certificate.as_ref(), b"more"].concat());
+        let with_trailing_bytes = CertificateDer::from([certificate.as_ref(), b"more"].concat());
         assert_eq!(
-            peer_of(&followed, world.authority.federation()),
+            peer_of(&with_trailing_bytes, world.authority.federation()),
             Err(CertificateError::Unreadable)
         );
     }
@@ -101,10 +101,10 @@ fn only_tls_1_3_is_compiled_in() {
 async fn hostile_peers_are_refused_in_one_line_each_and_the_next_good_peer_is_served() {
     let (mut log, _guard) = Log::start();
     let world = World::new();
-    let alien = World::new();
+    let other_world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
 
-    for case in hostile_cases(&world, &alien) {
+    for case in hostile_cases(&world, &other_world) {
         let reason = knock(listener.local_address(), &world, &case).await;
         assert_eq!(reason, case.reason, "{}", case.what);
         let line = log.next().await;
@@ -114,14 +114,14 @@ async fn hostile_peers_are_refused_in_one_line_each_and_the_next_good_peer_is_se
             "{line}"
         );
 
-        let (near, far) = world.connect_worker(&mut listener, LinkKind::Control).await;
+        let (client, server) = world.connect_worker(&mut listener, LinkKind::Control).await;
         assert_eq!(
-            (near.peer(), far.peer()),
+            (client.peer(), server.peer()),
             (&foreman(), &worker()),
             "after {}",
             case.what
         );
-        echo(&near, &far, b"still here").await;
+        echo(&client, &server, b"still here").await;
         assert_eq!(log.rest(), [""; 0], "one line for {}", case.what);
     }
 }
@@ -155,8 +155,8 @@ async fn random_bytes_and_stalled_handshakes_delay_no_other_peer() {
             .unwrap();
     }
 
-    let (near, far) = world.connect_worker(&mut listener, LinkKind::Control).await;
-    echo(&near, &far, b"good").await;
+    let (client, server) = world.connect_worker(&mut listener, LinkKind::Control).await;
+    echo(&client, &server, b"good").await;
     assert_eq!(log.rest(), [""; 0], "rubbish is not worth a line");
 }
 
@@ -193,8 +193,8 @@ async fn the_dialer_refuses_a_server_of_the_wrong_role() {
 #[tokio::test]
 async fn the_dialer_refuses_a_server_of_another_authority() {
     let (mut log, _guard) = Log::start();
-    let (world, alien) = (World::new(), World::new());
-    let listener = alien.listen(&foreman(), &[Role::Worker]);
+    let (world, other_world) = (World::new(), World::new());
+    let listener = other_world.listen(&foreman(), &[Role::Worker]);
     let address = listener.local_address();
     let error = dial(
         address,
@@ -245,38 +245,38 @@ async fn a_refused_dialer_learns_why() {
 async fn control_link_carries_one_stream_opened_by_the_dialer() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
-    let (near, far) = world.connect_worker(&mut listener, LinkKind::Control).await;
+    let (client, server) = world.connect_worker(&mut listener, LinkKind::Control).await;
     assert_eq!(
-        (near.kind(), far.kind()),
+        (client.kind(), server.kind()),
         (LinkKind::Control, LinkKind::Control)
     );
 
-    let stream = near.open().await.unwrap();
-    assert!(at_once(near.open()).await.is_none(), "a second stream");
+    let stream = client.open().await.unwrap();
+    assert!(at_once(client.open()).await.is_none(), "a second stream");
     assert!(
-        at_once(far.open()).await.is_none(),
+        at_once(server.open()).await.is_none(),
         "a stream of the listener's"
     );
     drop(stream);
 
-    let (near, far) = world.connect_worker(&mut listener, LinkKind::Control).await;
-    echo(&near, &far, b"frames").await;
+    let (client, server) = world.connect_worker(&mut listener, LinkKind::Control).await;
+    echo(&client, &server, b"frames").await;
 }
 
 #[tokio::test]
 async fn bulk_link_carries_streams_opened_by_either_side() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
-    let (near, far) = world.connect_worker(&mut listener, LinkKind::Bulk).await;
-    assert_eq!((near.kind(), far.kind()), (LinkKind::Bulk, LinkKind::Bulk));
+    let (client, server) = world.connect_worker(&mut listener, LinkKind::Bulk).await;
+    assert_eq!((client.kind(), server.kind()), (LinkKind::Bulk, LinkKind::Bulk));
 
     let contents: Vec<u8> = (0..8_u32 << 20)
         .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
         .collect();
-    echo(&near, &far, &contents).await;
-    echo(&far, &near, &contents).await;
-    let (there, here) = (far.statistics(), near.statistics());
-    for (statistics, side) in [(there, "listener"), (here, "dialer")] {
+    echo(&client, &server, &contents).await;
+    echo(&server, &client, &contents).await;
+    let (server_stats, client_stats) = (server.statistics(), client.statistics());
+    for (statistics, side) in [(server_stats, "listener"), (client_stats, "dialer")] {
         let (sent, received) = (statistics.sent_bytes, statistics.received_bytes);
         assert!(
             sent.min(received) > 2 * contents.len() as u64,
@@ -285,12 +285,12 @@ async fn bulk_link_carries_streams_opened_by_either_side() {
         assert!(!statistics.rtt.is_zero(), "{side}: {statistics:?}");
     }
 
-    let (near, _far) = world.connect_worker(&mut listener, LinkKind::Bulk).await;
+    let (client, _server) = world.connect_worker(&mut listener, LinkKind::Bulk).await;
     let mut streams = Vec::new();
     for _ in 0..32 {
-        streams.push(near.open().await.unwrap());
+        streams.push(client.open().await.unwrap());
     }
-    assert!(at_once(near.open()).await.is_none(), "one stream more");
+    assert!(at_once(client.open()).await.is_none(), "one stream more");
 }
 
 #[tokio::test]
@@ -301,10 +301,10 @@ async fn an_identity_kept_over_a_restart_is_the_same_peer_to_a_listener() {
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     for _ in 0..2 {
         let credentials = Credentials::load(&state).unwrap().unwrap();
-        let (near, far) = pair(&mut listener, &credentials, LinkKind::Control).await;
-        assert_eq!(far.peer(), &worker());
-        near.finish(CloseCode::Done).await;
-        assert_eq!(far.closed().await, CloseReason::Closed(CloseCode::Done));
+        let (client, server) = pair(&mut listener, &credentials, LinkKind::Control).await;
+        assert_eq!(server.peer(), &worker());
+        client.finish(CloseCode::Done).await;
+        assert_eq!(server.closed().await, CloseReason::Closed(CloseCode::Done));
     }
 }
 
@@ -312,19 +312,19 @@ async fn an_identity_kept_over_a_restart_is_the_same_peer_to_a_listener() {
 async fn a_listener_that_stops_closes_its_links_and_a_dropped_one_keeps_them() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
-    let (near, far) = world.connect_worker(&mut listener, LinkKind::Control).await;
-    let (reason, ()) = tokio::join!(near.closed(), listener.close(CloseCode::Leaving));
+    let (client, server) = world.connect_worker(&mut listener, LinkKind::Control).await;
+    let (reason, ()) = tokio::join!(client.closed(), listener.close(CloseCode::Leaving));
     assert_eq!(
-        (reason, far.closed().await),
+        (reason, server.closed().await),
         (CloseReason::Closed(CloseCode::Leaving), CloseReason::Local)
     );
     assert!(listener.accept().await.is_none());
-    drop((listener, near, far));
+    drop((listener, client, server));
 
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
-    let (near, far) = world.connect_worker(&mut listener, LinkKind::Control).await;
+    let (client, server) = world.connect_worker(&mut listener, LinkKind::Control).await;
     drop(listener);
-    echo(&near, &far, b"the link lives on").await;
+    echo(&client, &server, b"the link lives on").await;
 }
 
 #[tokio::test]
@@ -421,17 +421,18 @@ impl World {
         &self.dir
     }
 
-    fn credentials(&self, who: &Peer) -> Credentials {
-        self.authority.issue(who).unwrap()
+    fn credentials(&self, identity: &Peer) -> Credentials {
+        self.authority.issue(identity).unwrap()
     }
 
-    fn listen(&self, who: &Peer, allowed: &[Role]) -> Listener {
-        // A port that the kernel chooses for UDP may be in use for TCP.
+    fn listen(&self, identity: &Peer, allowed: &[Role]) -> Listener {
+        // Reserve a port instead of binding to port 0, because a port that is free for UDP may be
+        // in use for TCP.
         let address = SocketAddr::new(LOOPBACK.ip(), muster_testkit::reserve_port());
-        listen(address, &self.credentials(who), allowed).unwrap()
+        listen(address, &self.credentials(identity), allowed).unwrap()
     }
 
-    /// Connects a worker, and returns the ends of the worker and the listener.
+    /// Connects a worker. Returns the worker's end of the link and the listener's end.
     async fn connect_worker(&self, listener: &mut Listener, kind: LinkKind) -> (Link, Link) {
         pair(listener, &self.credentials(&worker()), kind).await
     }
@@ -444,7 +445,7 @@ impl World {
         CertificateDer::from_pem_file(self.dir().join("authority.pem")).unwrap()
     }
 
-    /// A certificate that our authority would never issue, signed with its stolen key.
+    /// Signs an arbitrary certificate with the authority's key, bypassing the authority's checks.
     fn forge(&self, edit: impl FnOnce(&mut CertificateParams)) -> Shown {
         let key = KeyPair::from_pem(&fs::read_to_string(self.dir().join("authority.key")).unwrap())
             .unwrap();
@@ -499,38 +500,38 @@ fn foreman() -> Peer {
     peer(Role::Foreman, "cern", "f1")
 }
 
-/// Opens a connection, and returns the ends of the dialer and the listener.
+/// Opens a connection. Returns the dialer's end and the listener's end.
 async fn pair(listener: &mut Listener, credentials: &Credentials, kind: LinkKind) -> (Link, Link) {
     let address = listener.local_address();
-    let (near, far) = tokio::join!(
+    let (client, server) = tokio::join!(
         dial(address, credentials, kind, &[Role::Foreman]),
         listener.accept()
     );
-    (near.unwrap(), far.unwrap())
+    (client.unwrap(), server.unwrap())
 }
 
-/// Sends `bytes` from `near` to `far` and back on a new stream.
-async fn echo(near: &Link, far: &Link, bytes: &[u8]) {
+/// Sends `bytes` from `sender` to `receiver` and back on a new stream.
+async fn echo(sender: &Link, receiver: &Link, bytes: &[u8]) {
     let ask = async {
-        let (mut to, mut from) = near.open().await.unwrap();
-        let (sent, back) = tokio::join!(to.write_all(bytes), async {
-            let mut back = vec![0; bytes.len()];
-            from.read_exact(&mut back).await.map(|()| back)
+        let (mut to, mut from) = sender.open().await.unwrap();
+        let (sent, echoed) = tokio::join!(to.write_all(bytes), async {
+            let mut echoed = vec![0; bytes.len()];
+            from.read_exact(&mut echoed).await.map(|()| echoed)
         });
         sent.unwrap();
         to.finish().unwrap();
-        back.unwrap()
+        echoed.unwrap()
     };
     let answer = async {
-        let (mut to, mut from) = far.accept().await.unwrap();
+        let (mut to, mut from) = receiver.accept().await.unwrap();
         while let Some(chunk) = from.read_chunk(64 << 10, true).await.unwrap() {
             to.write_chunk(chunk.bytes).await.unwrap();
         }
         to.finish().unwrap();
         to.stopped().await.unwrap();
     };
-    let (back, ()) = tokio::join!(ask, answer);
-    assert!(back == bytes, "the same bytes come back");
+    let (echoed, ()) = tokio::join!(ask, answer);
+    assert!(echoed == bytes, "the same bytes come back");
 }
 
 /// Returns the result of `future` if it is ready without waiting.

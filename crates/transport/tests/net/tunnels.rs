@@ -19,10 +19,10 @@ async fn firewall(to: SocketAddr) -> (SocketAddr, Tasks) {
     let mut tasks = Tasks::new();
     tasks.spawn("firewall", async move {
         let mut connections = Tasks::new();
-        while let Ok((mut near, _)) = listener.accept().await {
+        while let Ok((mut client, _)) = listener.accept().await {
             connections.spawn("connection", async move {
-                let mut far = TcpStream::connect(to).await.unwrap();
-                copy_bidirectional(&mut near, &mut far).await.ok();
+                let mut server = TcpStream::connect(to).await.unwrap();
+                copy_bidirectional(&mut client, &mut server).await.ok();
             });
         }
     });
@@ -34,9 +34,9 @@ async fn connect(
     address: SocketAddr,
     credentials: &Credentials,
 ) -> (Link, Link) {
-    let near = dial(address, credentials, LinkKind::Bulk, &[Role::Foreman]);
-    let (near, far) = tokio::join!(near, listener.accept());
-    (near.unwrap(), far.unwrap())
+    let client = dial(address, credentials, LinkKind::Bulk, &[Role::Foreman]);
+    let (client, server) = tokio::join!(client, listener.accept());
+    (client.unwrap(), server.unwrap())
 }
 
 #[tokio::test]
@@ -45,19 +45,19 @@ async fn a_link_goes_through_tcp_where_udp_is_blocked() {
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     let (address, firewall) = firewall(listener.local_address()).await;
     let credentials = world.credentials(&worker());
-    let (near, far) = connect(&mut listener, address, &credentials).await;
+    let (client, server) = connect(&mut listener, address, &credentials).await;
     assert_eq!(
-        (near.carrier(), far.carrier()),
+        (client.carrier(), server.carrier()),
         (Carrier::Tcp, Carrier::Tcp)
     );
     let contents: Vec<u8> = (0..8_u32 << 20)
         .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
         .collect();
-    tokio::join!(echo(&near, &far, &contents), echo(&far, &near, &contents));
+    tokio::join!(echo(&client, &server, &contents), echo(&server, &client, &contents));
 
-    // The end of the TCP connection is noticed at once.
+    // Both ends must notice at once when the TCP connection is cut.
     drop(firewall);
-    let reasons = (near.closed().await, far.closed().await);
+    let reasons = (client.closed().await, server.closed().await);
     assert_eq!(reasons, (CloseReason::Local, CloseReason::Local));
 }
 
@@ -66,12 +66,12 @@ async fn strangers_at_the_tcp_port_delay_no_other_peer() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     let address = listener.local_address();
-    let _silent = TcpStream::connect(address).await.unwrap();
-    let mut loud = TcpStream::connect(address).await.unwrap();
-    loud.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+    let _silent_client = TcpStream::connect(address).await.unwrap();
+    let mut http_client = TcpStream::connect(address).await.unwrap();
+    http_client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     let mut answer = Vec::new();
     // The HTTP client gets at most a TLS alert.
-    loud.read_to_end(&mut answer).await.ok();
+    http_client.read_to_end(&mut answer).await.ok();
     assert!(answer.len() < 16, "{answer:?}");
     let (address, _firewall) = firewall(address).await;
     connect(&mut listener, address, &world.credentials(&worker())).await;
@@ -88,7 +88,7 @@ async fn tunnel_reports_its_close_reason() {
     assert!(matches!(refused, DialError::Handshake { .. }), "{refused}");
 
     let credentials = world.credentials(&worker());
-    let (near, _far) = connect(&mut listener, address, &credentials).await;
-    let (reason, ()) = tokio::join!(near.closed(), listener.close(CloseCode::Leaving));
+    let (client, _server) = connect(&mut listener, address, &credentials).await;
+    let (reason, ()) = tokio::join!(client.closed(), listener.close(CloseCode::Leaving));
     assert_eq!(reason, CloseReason::Closed(CloseCode::Leaving));
 }

@@ -9,12 +9,12 @@
 //!                                      ^------rate is flat, or loss------'
 //! ```
 //!
-//! Packet loss below 2 % is treated as noise. Higher loss sets a ceiling, which probes raise
-//! slowly.
+//! Packet loss below 2 % is treated as noise. Higher loss sets a ceiling on the window, which
+//! probes raise slowly.
 
 use std::time::Duration;
 
-/// The state of one path. All times count from the start of its connection.
+/// Congestion state for one path. All times are relative to the start of the connection.
 #[derive(Clone, Debug)]
 pub(super) struct RateModel {
     phase: Phase,
@@ -30,12 +30,12 @@ pub(super) struct RateModel {
     last_rtt: Duration,
     round: Round,
     last_round: Round,
-    /// The lost bytes beyond the tolerated share.
+    /// Bytes lost in excess of the tolerated loss rate.
     excess_loss: u64,
     /// When the window was last reduced. Losses of packets sent before then are ignored.
     reduced_at: Duration,
     ceiling: u64,
-    /// What the next probe adds to the ceiling.
+    /// How much the next probe raises the ceiling.
     ceiling_step: u64,
 }
 
@@ -45,7 +45,7 @@ enum Phase {
     Startup { best_rate: u64, flat_rounds: u8 },
     /// The window fills the path and a short queue.
     Cruise { rounds_left: u8 },
-    /// The window is a quarter larger. The second round shows whether the rate follows.
+    /// The window is 25 % larger. The second round shows whether the delivery rate has grown too.
     Probe { former_rate: u64, is_second: bool },
 }
 
@@ -93,7 +93,7 @@ impl RateModel {
         }
     }
 
-    /// The bytes that may be in flight.
+    /// Returns how many bytes may be in flight.
     pub fn window(&self) -> u64 {
         self.window.min(self.ceiling).max(self.window_min())
     }
@@ -113,16 +113,16 @@ impl RateModel {
         self.excess_loss = self.excess_loss.saturating_sub(ack.bytes / LOSS_DIVISOR);
         if let Phase::Startup { .. } = self.phase {
             let delivered = bytes_in(self.rate(), self.rtt_min);
-            let is_used = self.window < 4 * delivered.max(self.round.acked_bytes);
-            let has_room = rtt < self.rtt_min + 3 * self.queue_time();
-            self.window = delivered.max(self.window + ack.bytes * u64::from(is_used && has_room));
+            let is_window_used = self.window < 4 * delivered.max(self.round.acked_bytes);
+            let is_queue_short = rtt < self.rtt_min + 3 * self.queue_time();
+            self.window = delivered.max(self.window + ack.bytes * u64::from(is_window_used && is_queue_short));
         }
         if ack.sent >= self.round.begins && now > self.round.begins {
             self.end_round(now);
         }
     }
 
-    /// Notes lost packets, the last of which was sent at `sent`.
+    /// Handles lost packets, the last of which was sent at `sent`.
     pub fn on_loss(&mut self, now: Duration, sent: Duration, bytes: u64) {
         if sent > self.reduced_at {
             self.excess_loss += bytes;
@@ -132,7 +132,7 @@ impl RateModel {
         }
     }
 
-    /// Lowers the ceiling, at most once in a round trip.
+    /// Lowers the ceiling, at most once per round trip.
     pub fn on_congestion(&mut self, now: Duration, sent: Duration) {
         if sent > self.reduced_at {
             self.ceiling = self.window() * 4 / 5;
@@ -155,8 +155,8 @@ impl RateModel {
     fn end_round(&mut self, now: Duration) {
         let round = self.round;
         let rate = (round.acked_bytes as f64 / (now - round.begins).as_secs_f64()) as u64;
-        let shows_path = !round.is_app_limited() && !self.last_round.is_app_limited();
-        if shows_path || rate > self.rate() {
+        let is_network_limited = !round.is_app_limited() && !self.last_round.is_app_limited();
+        if is_network_limited || rate > self.rate() {
             self.rates.rotate_right(1);
             self.rates[0] = rate;
         }
@@ -174,7 +174,7 @@ impl RateModel {
                     flat_rounds: 0,
                 };
             }
-            Phase::Startup { .. } if !shows_path => {}
+            Phase::Startup { .. } if !is_network_limited => {}
             Phase::Startup { flat_rounds: 2, .. } => self.cruise(CRUISE_ROUNDS),
             Phase::Startup {
                 ref mut flat_rounds,
@@ -248,9 +248,9 @@ const INITIAL_PACKETS: u64 = 32;
 const CRUISE_ROUNDS: u8 = 6;
 /// The number of rounds for which a rate sample is kept, longer than one probe cycle.
 const RATE_ROUNDS: usize = 10;
-/// The loss of one in this many bytes is tolerated.
+/// The tolerated loss rate is `1 / LOSS_DIVISOR`.
 const LOSS_DIVISOR: u64 = 50;
-/// A busy host delays a process by about this time.
+/// Minimum queueing delay to allow for: roughly the scheduling delay on a busy host.
 const QUEUE_TIME_MIN: Duration = Duration::from_millis(10);
 /// Caps the pause that the window allows for, because control messages queue behind the data in
 /// flight.

@@ -1,4 +1,4 @@
-//! Tests the controller against a model of a bottleneck with a tail-drop queue.
+//! Tests `RateModel` against a simulated bottleneck link with a tail-drop queue.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,12 +19,12 @@ fn a_link_is_filled_with_few_drops_and_a_short_queue() {
             lost_permille: pick(&[0, 0, 1, 10]),
             pause_ms: 0,
         };
-        let seen = link.run(1);
-        assert!(seen.shares[0] > 0.9, "{link:?} {seen:?}");
-        // The slowest link holds so few packets that one more is a tenth of the window.
+        let stats = link.run(1);
+        assert!(stats.shares[0] > 0.9, "{link:?} {stats:?}");
+        // Allow more drops on the slowest link, where a single packet is a tenth of the window.
         let dropped_max = if link.mbit == 2 { 0.04 } else { 0.02 };
-        assert!(seen.dropped < dropped_max, "{link:?} {seen:?}");
-        assert!(seen.queue_ms < 60 + link.rtt_ms / 2, "{link:?} {seen:?}");
+        assert!(stats.dropped < dropped_max, "{link:?} {stats:?}");
+        assert!(stats.queue_ms < 60 + link.rtt_ms / 2, "{link:?} {stats:?}");
     }
 }
 
@@ -38,14 +38,14 @@ fn later_senders_get_a_share() {
             lost_permille: 0,
             pause_ms: 0,
         };
-        let seen = link.run(3);
+        let stats = link.run(3);
         assert!(
-            seen.shares.iter().all(|share| *share > 0.1),
-            "{link:?} {seen:?}"
+            stats.shares.iter().all(|share| *share > 0.1),
+            "{link:?} {stats:?}"
         );
         assert!(
-            seen.dropped < 0.03 && seen.queue_ms < 100,
-            "{link:?} {seen:?}"
+            stats.dropped < 0.03 && stats.queue_ms < 100,
+            "{link:?} {stats:?}"
         );
     }
 }
@@ -60,8 +60,8 @@ fn a_busy_receiver_does_not_shrink_the_window() {
             lost_permille: 5,
             pause_ms,
         };
-        let seen = link.run(1);
-        assert!(seen.shares[0] > 0.9, "{link:?} {seen:?}");
+        let stats = link.run(1);
+        assert!(stats.shares[0] > 0.9, "{link:?} {stats:?}");
     }
 }
 
@@ -71,17 +71,17 @@ struct Bottleneck {
     rtt_ms: u64,
     queue_ms: u64,
     lost_permille: u64,
-    /// The longest time for which the receiver gets no CPU.
+    /// Maximum length of the receiver's random pauses, which simulate a busy host.
     pause_ms: u64,
 }
 
 #[derive(Debug)]
 struct Seen {
-    /// Each sender's share of the link in the second half.
+    /// Each sender's share of the link capacity in the second half of the run.
     shares: Vec<f64>,
-    /// The share of all packets that found the queue full.
+    /// The fraction of packets dropped because the queue was full.
     dropped: f64,
-    /// The mean wait in the queue.
+    /// The mean queueing delay.
     queue_ms: u64,
 }
 
@@ -101,7 +101,7 @@ struct Packet {
 }
 
 impl Bottleneck {
-    /// Runs senders that start three seconds apart.
+    /// Simulates `senders` senders that start three seconds apart.
     fn run(&self, senders: u64) -> Seen {
         let (rtt_us, packet_us) = (self.rtt_ms * 1_000, PACKET_BYTES * 8 / self.mbit);
         let mut senders = Vec::from_iter((0..senders).map(|number| Sender {
@@ -111,26 +111,26 @@ impl Bottleneck {
             rtt_us,
             delivered: 0,
         }));
-        let (mut rng, mut free_us, mut awake_us) = (Rng::new(1), 0, 0);
+        let (mut rng, mut link_free_us, mut receiver_awake_us) = (Rng::new(1), 0, 0);
         let (mut sent, mut dropped, mut waited_us) = (0, 0, 0);
         for now in (0..RUN_US).step_by(1_000) {
             let (count, first) = (senders.len(), rng.below(6) as usize);
-            for at in first..first + count {
-                let sender = &mut senders[at % count];
+            for index in first..first + count {
+                let sender = &mut senders[index % count];
                 sender.hear(now);
                 while sender.take_turn(now) {
-                    free_us = now.max(free_us);
-                    let is_dropped = free_us - now > self.queue_ms * 1_000;
+                    link_free_us = now.max(link_free_us);
+                    let is_dropped = link_free_us - now > self.queue_ms * 1_000;
                     sent += 1;
                     dropped += u64::from(is_dropped);
-                    waited_us += free_us - now;
-                    free_us += packet_us * u64::from(!is_dropped);
-                    if self.pause_ms > 0 && free_us > awake_us {
-                        awake_us = free_us + rng.below(self.pause_ms * 1_000);
+                    waited_us += link_free_us - now;
+                    link_free_us += packet_us * u64::from(!is_dropped);
+                    if self.pause_ms > 0 && link_free_us > receiver_awake_us {
+                        receiver_awake_us = link_free_us + rng.below(self.pause_ms * 1_000);
                     }
                     sender.in_flight.push_back(Packet {
                         sent_us: now,
-                        known_us: free_us.max(awake_us) + rtt_us,
+                        known_us: link_free_us.max(receiver_awake_us) + rtt_us,
                         is_lost: is_dropped || rng.below(1_000) < self.lost_permille,
                     });
                 }
