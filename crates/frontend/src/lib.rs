@@ -51,8 +51,8 @@
 //!
 //! # Adding a task option
 //!
-//! 1. Add a tagged field to `Template` in `crates/proto/src/task.rs`. If an older child must not
-//!    run such a task, add a capability too.
+//! 1. Add a tagged field to `Template` in `crates/proto/src/task.rs`. If an older foreman or worker
+//!    must not run tasks with the option, add a capability too.
 //! 2. Implement the option in the scheduler, in the master, or in
 //!    `crates/node/src/task_runner/translate.rs` and the executor.
 //! 3. Add its field, meaning and conflicts to `describe/task_options.rs`, and its name and value to

@@ -1,4 +1,4 @@
-//! Works on several of a user's files at once, because a file server answers each call slowly.
+//! Runs file operations in parallel to hide the latency of network file systems.
 
 use std::sync::Mutex;
 
@@ -8,8 +8,8 @@ use muster_transport::clock::Clock;
 
 /// Applies `work` to all items, and returns the results in order.
 ///
-/// Threads only start after an item has waited for a disk. If the work is slow because the CPUs are
-/// busy, threads would make it slower.
+/// Runs sequentially until an item is slow and has blocked on IO. If the work is slow only because
+/// the CPUs are busy, threads would make it slower.
 pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     if items.len() <= 2 {
         return items.iter().map(work).collect();
@@ -20,7 +20,8 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
         results.push(work(item));
         if clock.now().0 > SLOW_ITEM.0 && count_waits() > waits {
             extend_budget();
-            // Each chunk asks for threads again, because other work may hold them for a moment.
+            // Request threads again for each chunk, because other work may briefly hold the shared
+            // helper threads.
             for chunk in items[results.len()..]
                 .chunks(4 * THREADS)
                 .take(CHUNKS_PER_WAIT)
@@ -33,7 +34,8 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
     results
 }
 
-/// Like [`map`], but begins in order, because warnings name the first tasks that they apply to.
+/// Like [`map`], but processes the first rows sequentially, so that warnings name the first task
+/// that they apply to.
 pub(crate) fn map_rows<T: Sync, R: Send>(rows: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let (first, rest) = rows.split_at(rows.len().min(THREADS));
     let mut results = Vec::from_iter(first.iter().map(&work));
@@ -50,7 +52,7 @@ pub(crate) fn consume<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + S
         .collect()
 }
 
-/// Returns how often this thread has waited for something other than a CPU.
+/// Returns how often this thread has blocked (its voluntary context switches).
 fn count_waits() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/thread-self/status").ok()?;
     status
@@ -64,8 +66,9 @@ fn count_waits() -> Option<u64> {
 /// How many chunks run in parallel before a single item is timed again to see whether the disk is
 /// still slow.
 const CHUNKS_PER_WAIT: usize = 4;
-/// About one round trip to a nearby file server.
+/// The time in microseconds above which an item counts as slow: about one round trip to a nearby
+/// file server.
 const SLOW_ITEM: Span = Span(300);
-/// The threads per call. The limit leaves helper threads free for a transfer in the other
+/// Maximum number of threads per call. This leaves helper threads free for a transfer in the other
 /// direction.
 const THREADS: usize = 8;

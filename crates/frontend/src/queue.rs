@@ -60,24 +60,25 @@ pub use task_error::TaskError;
 use session::{QueueSession, SubmitPosition};
 use submission_log::SubmissionLog;
 
-/// A connection to a master on its own thread. Dropped, it submits what is pending and closes the connection.
+/// A thread that owns the connection to the master. Dropping this value submits the pending tasks
+/// and closes the connection.
 #[derive(Debug)]
 struct QueueConnection {
     state: Arc<QueueState>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// The options of a queue.
 #[derive(Debug)]
 struct QueueOptions {
     pub client: ClientOptions,
     /// How long to wait for the master's first answer.
     pub connect_timeout: std::time::Duration,
-    /// Whether the master has tasks of other programs.
+    /// Whether other applications share the master.
     pub master_use: MasterUse,
-    /// The directory for long standard streams until they are read.
+    /// The directory that holds large stdout and stderr contents until they are read.
     pub streams_dir: PathBuf,
-    /// The file that describes submitted tasks to a later process; `None` if no later process resumes the project.
+    /// The log from which a later process can resume the submitted tasks, or `None` if the project
+    /// is not resumable.
     pub submission_log: Option<PathBuf>,
     /// Inputs from files and memory.
     pub inputs: Arc<Mutex<QueueInputs>>,
@@ -88,7 +89,7 @@ struct QueueOptions {
 /// The reason why a queue cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum QueueError {
-    /// The master cannot be reached or refuses.
+    /// The master cannot be reached, or refuses a request.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// A file or thread cannot be created.
@@ -102,22 +103,23 @@ impl QueueConnection {
     /// # Errors
     /// Fails if the master cannot be reached, or a file or thread cannot be created.
     fn start(options: QueueOptions, state: Arc<QueueState>) -> Result<QueueConnection, QueueError> {
-        let (connected_sender, connected) = mpsc::sync_channel(1);
+        let (connected_sender, connected_receiver) = mpsc::sync_channel(1);
         let thread_state = Arc::clone(&state);
         let thread = thread::Builder::new().name("muster-line".to_owned());
         let thread = thread.spawn(move || {
             let reason = match run(options, &thread_state, &connected_sender) {
                 Ok(()) => QueueFailed::new("the queue is closed"),
                 Err(error) => {
-                    let failed = QueueFailed::from(&error);
-                    // Received only while the queue starts. Later errors are in the state.
+                    let failure = QueueFailed::from(&error);
+                    // There is a receiver only during startup. Later errors reach callers through
+                    // `QueueState`.
                     connected_sender.send(Err(error)).ok();
-                    failed
+                    failure
                 }
             };
             thread_state.fail(reason);
         })?;
-        connected
+        connected_receiver
             .recv()
             .map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))??;
         let thread = Some(thread);
@@ -130,10 +132,10 @@ impl Drop for QueueConnection {
         if thread::panicking() {
             self.state.keep_keys();
         }
-        // Fails if the connection has failed already.
+        // Ignore the error if the connection has already failed.
         self.state.send_request(QueueRequest::Close).ok();
         if let Some(thread) = self.thread.take() {
-            // A panic of the thread has been reported.
+            // Ignore a panic, which the thread has already reported.
             thread.join().ok();
         }
     }
@@ -152,19 +154,19 @@ fn run(
         let mut position = SubmitPosition::default();
         let numbering = client.numbering().await?;
         if options.master_use == MasterUse::Exclusive {
-            let all = TaskSet::from_iter([(TaskId(1), numbering.last_used)]);
-            let pending = client.pending(&all).await?.unwrap_or_default();
-            let mut logged = submission_log::without_entries(&pending);
+            let all_tasks = TaskSet::from_iter([(TaskId(1), numbering.last_used)]);
+            let pending = client.pending(&all_tasks).await?.unwrap_or_default();
+            let mut log_entries = submission_log::without_entries(&pending);
             if let Some(path) = &options.submission_log {
-                (position.log, logged) = SubmissionLog::open(path, &pending)?;
+                (position.log, log_entries) = SubmissionLog::open(path, &pending)?;
             }
             position.next_task = numbering.next_task();
-            let keyed = logged.iter().filter(|(_, entry)| entry.has_key);
-            position.keys.add_earlier(keyed.map(|(task, _)| *task));
-            state.resume(numbering.last_used, logged);
+            let keyed_entries = log_entries.iter().filter(|(_, entry)| entry.has_key);
+            position.keys.add_earlier(keyed_entries.map(|(task, _)| *task));
+            state.resume(numbering.last_used, log_entries);
         }
         let session = QueueSession::new(client, state, options);
-        // The receiver waits for this.
+        // This cannot fail, because `QueueConnection::start` is waiting on the receiver.
         connected_sender.send(Ok(())).ok();
         session.run(position).await
     })

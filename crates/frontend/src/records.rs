@@ -1,9 +1,10 @@
 //! State that this computer keeps between commands, in the directories that `dirs` defines.
 //!
-//! Commands write one kind of file, below `records/`, in the format of `lines`. `run_record` is the
-//! record of a run, and `stream_store` has its streams. `submitted_tasks` is the index that leads
-//! from a master's task numbers to those records, and `run_index` leads there from a directory.
-//! `snapshots` has the files of the directory of an in-place run.
+//! Each `muster run` or `muster submit` writes a *record* of its tasks and their results below
+//! `records/`, in the file format of `lines`. `run_record` defines the record, and `stream_store`
+//! holds the tasks' stdout and stderr. `submitted_tasks` indexes the records by a master's task
+//! ids, and `run_index` by directory. `snapshots` lists the working directory of an `--in-place`
+//! run.
 //!
 //! The other modules query the records. `earlier_runs` determines whether a task is done, and
 //! `deliveries` finds the task that produced a file. `recorded_tasks` looks up a master's task, and

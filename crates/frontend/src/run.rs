@@ -1,10 +1,12 @@
 //! The code path that all commands use to submit tasks and deliver their results.
 //!
 //! A command describes its tasks in a [`RunPlan`], lets a [`Resume`] remove the tasks that are
-//! already done, and gives the plan to a [`Run`]. `muster submit` stops when the master has the
-//! tasks, `muster wait` only adds tasks of earlier commands, and `muster run` does both. A
-//! [`RunPolicy`] has the other differences between commands. Nothing here prints: a [`RunObserver`]
-//! gets typed events.
+//! already done, and gives the plan to a [`Run`]. Unfinished tasks of an earlier command are
+//! *adopted*: the run waits for them instead of submitting them again.
+//!
+//! `muster submit` only submits tasks, `muster wait` only receives results, and `muster run` does
+//! both. A [`RunPolicy`] holds the other differences between commands. Nothing here prints: a
+//! [`RunObserver`] gets typed events.
 
 mod adoption;
 mod changes;
@@ -62,21 +64,23 @@ pub use unnamed_files::UnnamedChanges;
 pub use unplaced::UnplacedResults;
 pub use unstored::{describe_stored_again, store_again};
 
-/// The ways in which the released commands differ in behaviour.
+/// The settings in which the commands differ.
 #[derive(Clone, Debug)]
 pub struct RunPolicy {
     /// Whether the master belongs to this command. An embedded master cannot keep a result for a
     /// later command.
     pub master_use: MasterUse,
-    /// Whether results are taken while tasks are submitted, so that only a window of tasks is open.
+    /// Whether to limit the number of unfinished tasks to a sliding window, receiving results while
+    /// submitting.
     pub is_windowed: bool,
     /// Whether new tasks are recorded. `muster exec` does not record its tasks.
     pub is_recorded: bool,
-    /// The `--output-dir` of a wait, which overrides the directories given at submission.
+    /// The `--output-dir` of `muster wait`, which overrides the directories given at submission.
     pub output_dir: Option<PathBuf>,
-    /// Whether the results of other people's tasks are taken too.
+    /// Whether to collect the results of other users' tasks too.
     pub takes_from_everyone: bool,
-    /// Whether the master is asked for the commands of successful tasks too.
+    /// Whether to fetch the command lines of successful tasks from the master, not just those of
+    /// failed tasks.
     pub lists_successes: bool,
 }
 
@@ -103,22 +107,22 @@ pub struct Run<'a> {
     delivery: Delivery<'a>,
     submitter: Option<Submitter>,
     sending: Sending<'a>,
-    /// The parts that the master has accepted. None when the submit has ended.
+    /// The batches that the master has accepted. `None` once submitting has finished.
     parts: Option<mpsc::Receiver<SubmittedPart>>,
     stop: watch::Sender<bool>,
     window: Option<Window>,
-    /// The number of tasks that are no longer awaited.
+    /// The number of tasks that the run no longer waits for.
     ended: u64,
-    /// The tasks whose results another command has taken.
+    /// The tasks whose results another command has collected.
     pub taken: TaskSet,
-    /// The tasks of other people whose results were left at the master.
+    /// Other users' tasks, whose results were left at the master.
     pub left: TaskSet,
 }
 
-/// Something that a run has to handle.
+/// An event from `Run::next`, to be passed to `Run::handle`.
 #[derive(Debug)]
 pub enum Arrival {
-    /// The master has accepted these tasks; none if the submit has ended.
+    /// The master has accepted a batch of tasks. `None` means that submitting has finished.
     Submitted(Option<SubmittedPart>),
     /// Tasks have ended.
     Ended(WatchedOutcomes),
@@ -127,15 +131,15 @@ pub enum Arrival {
 /// The information to show the user when a run finishes.
 #[derive(Debug)]
 pub struct RunReport {
-    /// The results that have other names, and other remarks about files.
+    /// Notes about renamed, overwritten and skipped files.
     pub notes: ResultNotes,
-    /// The results that could not be placed.
+    /// The results that could not be written.
     pub unplaced: UnplacedResults,
 }
 
 type SendingFuture<'a> = Pin<Box<dyn Future<Output = Result<(), CommandError>> + 'a>>;
 
-/// The transfer of tasks and their inputs, which goes on while results are delivered.
+/// The upload of tasks and their inputs, which continues while results are delivered.
 #[derive(Default)]
 struct Sending<'a> {
     future: Option<SendingFuture<'a>>,
@@ -153,7 +157,8 @@ impl Sending<'_> {
 }
 
 impl<'a> Run<'a> {
-    /// Begins a run without tasks. Long streams wait in `streams_dir` until they are printed.
+    /// Creates a run without tasks. Large stdout and stderr contents are stored in `streams_dir`
+    /// until they are printed.
     ///
     /// # Errors
     /// Fails if the master cannot be reached, or the records cannot be read.
@@ -164,7 +169,7 @@ impl<'a> Run<'a> {
         streams_dir: PathBuf,
     ) -> Result<Run<'a>, CommandError> {
         if policy.master_use == MasterUse::Shared {
-            // This also tells the client the master's id.
+            // As a side effect, the client learns the master's id, which `Delivery::new` needs.
             crate::records::killed_submits::complete_index(client).await?;
         }
         Ok(Run {
@@ -182,7 +187,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Adopts the open tasks of a plan, records it, and begins to submit its other tasks.
+    /// Adopts the plan's unfinished earlier tasks, records the plan, and starts submitting its
+    /// other tasks.
     ///
     /// # Errors
     /// Fails if the master cannot be reached, or the record cannot be written.
@@ -193,7 +199,7 @@ impl<'a> Run<'a> {
     ) -> Result<(), CommandError> {
         let (client, policy) = (self.client, &self.delivery.policy);
         let mut adopted = adoption::adopt(client, &mut plan, observer).await?;
-        let mut end = watch::Sender::new(u64::MAX).subscribe();
+        let mut window_end = watch::Sender::new(u64::MAX).subscribe();
         if policy.is_windowed {
             let window = self.window.insert(Window::new(&plan.ensemble));
             if policy.master_use == MasterUse::Shared {
@@ -201,12 +207,12 @@ impl<'a> Run<'a> {
                     .fit_master(client, plan.ensemble.unsubmitted_count())
                     .await?;
             }
-            end = window.subscribe();
+            window_end = window.subscribe();
         }
         let recovered = std::mem::take(&mut adopted.recovered);
         if recovered.is_empty() {
             self.watch
-                .add(adopted.tasks.iter().map(|open| (open.task, open.task)));
+                .add(adopted.tasks.iter().map(|adopted_task| (adopted_task.task, adopted_task.task)));
         }
         self.delivery.hold_records(&adopted.tasks).await;
         let submitter =
@@ -217,7 +223,7 @@ impl<'a> Run<'a> {
             client,
             self.stop.subscribe(),
             sender,
-            end,
+            window_end,
         )));
         self.parts = Some(parts);
         if !recovered.is_empty() {
@@ -229,7 +235,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Waits for these tasks of earlier commands too.
+    /// Adds tasks of earlier commands to those that the run waits for.
     ///
     /// # Errors
     /// Fails if a record cannot be read.
@@ -238,12 +244,12 @@ impl<'a> Run<'a> {
         self.delivery.expect(tasks).await
     }
 
-    /// Returns whether all tasks are submitted, and none is awaited.
+    /// Returns whether all tasks have been submitted and have ended.
     pub fn is_complete(&self) -> bool {
         self.parts.is_none() && self.watch.is_complete()
     }
 
-    /// Waits until something arrives. Cancel safe.
+    /// Waits for the next accepted batch or task outcomes. Cancel safe.
     ///
     /// # Errors
     /// Fails if the master has lost the tasks, refuses the request, or is permanently unreachable.
@@ -277,7 +283,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Handles all that arrives until the run is complete, with the errors of [`Run::handle`].
+    /// Handles events until the run is complete. Returns the same errors as [`Run::handle`].
     pub async fn complete(&mut self, observer: &mut dyn RunObserver) -> Result<(), CommandError> {
         while !self.is_complete() {
             let arrival = self.next().await?;
@@ -286,10 +292,10 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Waits until the submit has ended, and takes no result meanwhile.
+    /// Waits until all tasks are submitted, without receiving any results.
     ///
     /// # Errors
-    /// Fails if the submit has failed. The tasks that the master has accepted until then are
+    /// Fails if submitting fails. The tasks that the master accepted before the error are still
     /// recorded.
     pub async fn complete_submit(
         &mut self,
@@ -310,12 +316,12 @@ impl<'a> Run<'a> {
         self.stop.send_replace(true);
     }
 
-    /// Returns the run's tasks that may still be open, including adopted tasks.
+    /// Returns the run's tasks that may still be unfinished, including adopted tasks.
     pub fn open_tasks(&self) -> Vec<TaskRange> {
         self.rows().map(TaskRows::ranges).unwrap_or_default()
     }
 
-    /// Returns the rows of the run's tasks, or `None` if the run submits nothing.
+    /// Returns the mapping from task ids to argument rows, or `None` if the run submits nothing.
     pub fn rows(&self) -> Option<&TaskRows> {
         self.submitter.as_ref().map(|submitter| &submitter.rows)
     }
@@ -351,7 +357,7 @@ impl<'a> Run<'a> {
         self.delivery.report()
     }
 
-    /// Ends the run. With an `exit` code, its record ends too.
+    /// Ends the run. If `exit` is given, also writes it as the final entry of the run's record.
     ///
     /// # Errors
     /// Fails if the record cannot be written.

@@ -1,8 +1,8 @@
 //! Sends tasks and their inputs to a master.
 //!
-//! Every front end sends files with `send_inputs`, and then tasks with its
-//! [`Client`](crate::Client). `submit_ensemble` does so for the rows of a command, and a queue does
-//! so for the tasks of a library client.
+//! Every front end first uploads files with `send_inputs`, and then submits tasks with its
+//! [`Client`](crate::Client). `submit_ensemble` does this for a CLI command, and `queue` for a
+//! library client.
 
 pub(crate) mod input_groups;
 mod row_submitter;

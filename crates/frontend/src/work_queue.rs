@@ -1,5 +1,5 @@
-//! Work Queue's semantics, for applications in C, Perl and Python. The bindings only convert
-//! values.
+//! Implements the API of the Work Queue library on top of a Muster queue, for existing applications
+//! in C, Perl and Python. The language bindings only convert values.
 //!
 //! | job | start at |
 //! |---|---|

@@ -34,7 +34,7 @@ pub fn resolve_address(text: &str) -> Result<SocketAddr, BadAddress> {
         })
 }
 
-/// Resolves `HOST:PORT`, and keeps the text, for processes that look it up again later.
+/// Resolves `HOST:PORT` and keeps the original text, so that the name can be resolved again later.
 ///
 /// # Errors
 /// Returns the same errors as [`resolve_address`].

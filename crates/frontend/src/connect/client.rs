@@ -98,15 +98,17 @@ pub struct Client {
     /// Makes this client's submit keys unique among all clients.
     session_key: u64,
     files: Arc<FileTransfers>,
-    /// Number of [`Client::read_output`] calls so far; matches replies to them.
+    /// Counter for the request ids that match replies to [`Client::read_output`] calls and queries.
     reads: AtomicU64,
-    /// The storage of sites, as `SITE:NAME`, that this user may write to.
+    /// Cache of the site storage locations (`SITE:NAME`) that this user is known to have write
+    /// access to.
     writable: Mutex<std::collections::BTreeSet<String>>,
     failure: Arc<OnceLock<ClientError>>,
     identity: IdentityCheck,
     outcome_digests: Arc<OutcomeDigests>,
     tasks: Tasks,
-    /// Renews the certificate of a program that runs for weeks.
+    /// Background tasks that renew the certificate and keep the ssh login open, because a client
+    /// may run for weeks.
     _renewal: Tasks,
     user: Peer,
     address: SocketAddr,
@@ -117,17 +119,18 @@ pub struct Client {
 pub struct ClientOptions {
     /// The master's address.
     pub address: SocketAddr,
-    /// `Role::Master`, or `Role::Foreman` for a site's foreman, which answers about its workers.
+    /// The expected role of the peer: `Role::Master`, or `Role::Foreman` to query a site's foreman
+    /// about its workers.
     pub role: Role,
-    /// The project that the master must have; none if it was named by its address.
+    /// The project that the master must serve, or `None` if the user gave only an address.
     pub project: Option<String>,
     /// Where the client looks for a master that has moved.
     pub relocation: Relocation,
     /// The user's certificate.
     pub credentials: Arc<Credentials>,
-    /// The time that the master may be unreachable before the client fails.
+    /// How long the master may be unreachable before the client fails.
     pub reconnect_timeout: Duration,
-    /// The place where the master's store is found if it is on this host.
+    /// The directory through which the client finds the file store of a master on the same host.
     pub share_dir: ShareDir,
     /// Whether results are synced to disk before the master may delete them. Syncing is unnecessary
     /// if the master exits with this program.
@@ -167,7 +170,7 @@ impl Client {
             if let Some(route) = SshRoute::of_credentials(&options.credentials) {
                 renewal.spawn("ssh login", super::ssh_login::keep_open(route));
             }
-            let is_at_master = options.role == Role::Master;
+            let is_peer_master = options.role == Role::Master;
             let mut client = Client {
                 _renewal: renewal,
                 user: options.credentials.peer().clone(),
@@ -190,7 +193,7 @@ impl Client {
                 .await
                 .map_err(|_| client.session_error())?;
             client.address = address.get();
-            if is_at_master && client.user.role == Role::Submitter {
+            if is_peer_master && client.user.role == Role::Submitter {
                 let owner = client.queue_info().await?.owner;
                 if let Some(user) = as_project_owner(&client.user, owner.as_deref()) {
                     client.user = user;
@@ -200,7 +203,7 @@ impl Client {
         })
     }
 
-    /// Connects as [`Client::connect`] does, but waits for the first answer only until `timeout`.
+    /// Like [`Client::connect`], but waits at most `timeout` for the initial connection.
     ///
     /// # Errors
     /// Fails if the master does not answer in time, or refuses the connection.
@@ -211,12 +214,12 @@ impl Client {
         if options.reconnect_timeout <= timeout {
             return Client::connect(options).await;
         }
-        let first = ClientOptions {
+        let probe_options = ClientOptions {
             durability: muster_store::Durability::Synced,
             reconnect_timeout: timeout,
             ..options.clone()
         };
-        let client = Client::connect(first).await?;
+        let client = Client::connect(probe_options).await?;
         let address = client.address();
         client.close().await;
         Client::connect(ClientOptions {
@@ -242,23 +245,24 @@ impl Client {
         ))
     }
 
-    /// Returns one of the `producers` of a task's inputs whose outputs at a restored master differ
-    /// from the outputs that this client received.
+    /// Returns the first of `producers` (the tasks that wrote `task`'s inputs) whose outputs
+    /// differ, after a restore of the master, from the outputs that this client received.
     pub(crate) fn find_diverged(&self, task: TaskId, producers: &[TaskId]) -> Option<TaskId> {
         self.outcome_digests.find_diverged(task, producers)
     }
 
-    /// The address at which the master has first answered.
+    /// Returns the master's address at the time of the initial connection.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The address at which the master last answered.
+    /// Returns the master's most recent address.
     pub fn current_address(&self) -> SocketAddr {
         self.files.address.get()
     }
 
-    /// Whether the client has a connection to the master now. Without one it keeps dialling.
+    /// Returns whether the client is currently connected. A disconnected client keeps trying to
+    /// reconnect.
     pub fn is_connected(&self) -> bool {
         self.files.address.is_connected()
     }
@@ -287,8 +291,8 @@ impl Client {
         self.subscribe(Watch { ranges }.into()).await
     }
 
-    /// Subscribes to the outcome of any person's task without collecting it. A master of wire
-    /// version 8 sends only outcomes that the user may collect.
+    /// Subscribes to the outcome of any user's task, leaving the outcome for its owner to collect.
+    /// A master with wire version 8 sends only outcomes that this user may collect.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -315,8 +319,8 @@ impl Client {
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn mark_delivered(&self, tasks: &[TaskId]) -> Result<(), ClientError> {
-        for part in tasks.chunks(BATCH_MAX) {
-            let tasks = part.to_vec();
+        for batch in tasks.chunks(BATCH_MAX) {
+            let tasks = batch.to_vec();
             self.send_request(SessionRequest::Delivered(Delivered { tasks }))
                 .await?;
         }
@@ -344,7 +348,8 @@ impl Client {
             .await
     }
 
-    /// Cancels tasks that neither a worker nor a foreman has, and returns how many. A master of an earlier release cancels all.
+    /// Cancels the tasks that are not leased to a worker or foreman, and returns how many. An older
+    /// master cancels the leased tasks too.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -393,12 +398,12 @@ impl Client {
         changes: OptionChanges,
     ) -> Result<Option<Vec<(TaskId, TaskId)>>, ClientError> {
         let mut retried = Vec::new();
-        for part in tasks.chunks(BATCH_MAX) {
-            let tasks = part.to_vec();
-            let kept = part
+        for batch in tasks.chunks(BATCH_MAX) {
+            let tasks = batch.to_vec();
+            let tasks_to_change = batch
                 .iter()
                 .filter(|(task, new)| new.is_none() && changed.contains(*task));
-            let changed = Vec::from_iter(kept.map(|(task, _)| *task));
+            let changed = Vec::from_iter(tasks_to_change.map(|(task, _)| *task));
             let frame = if changed.is_empty() {
                 Frame::from(RetryTasks { tasks })
             } else {
@@ -460,7 +465,8 @@ impl Client {
         self.send_request(SessionRequest::ForgetSite(frame)).await
     }
 
-    /// Makes a master that is about to be stopped withdraw the reserves of all sites.
+    /// Makes the master withdraw every site's reserve, the tasks that a site may start while the
+    /// master is unreachable. Called before stopping the master.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -510,8 +516,8 @@ impl Client {
         .await
     }
 
-    /// Returns the records of the tasks from `first` to `last`, in order, as many as the master sends at once. None if its
-    /// release lists no tasks.
+    /// Returns one page of the task records from `first` to `last`, in order, or `None` if the
+    /// master is too old to list tasks.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -536,15 +542,15 @@ impl Client {
         from: u64,
     ) -> Result<Result<OutputChunk, OutputUnavailable>, ClientError> {
         self.identity.note_named(&[(task, task)]);
-        let read = self.reads.fetch_add(1, Ordering::Relaxed);
+        let request_id = self.reads.fetch_add(1, Ordering::Relaxed);
         let frame = ReadOutput {
-            ask: read,
+            ask: request_id,
             master: None,
             task,
             source,
             from,
         };
-        self.request(frame.into(), |reply| ReplySender::OutputRead(read, reply))
+        self.request(frame.into(), |reply| ReplySender::OutputRead(request_id, reply))
             .await
     }
 
@@ -568,8 +574,8 @@ impl Client {
         self.files.sent_bytes()
     }
 
-    /// Tells the master from which URLs files can be fetched, so that sites fetch large ones there. Small files are
-    /// skipped.
+    /// Sends the master the source URLs of large files, so that sites can download them directly.
+    /// Small files are skipped.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -583,8 +589,8 @@ impl Client {
     /// Downloads files to their names below `root`. Each is verified and appears whole or not at all.
     ///
     /// # Errors
-    /// Fails if the master lacks a file, a name cannot be written, or the master cannot be reached.
-    /// Earlier files are in place.
+    /// Fails if the master lacks a file, a file cannot be written, or the master cannot be reached.
+    /// Files downloaded before the error are kept.
     pub fn get_files<'a>(
         &'a self,
         root: &'a Path,
@@ -596,12 +602,12 @@ impl Client {
         })
     }
 
-    /// Downloads results of tasks below `root`, as `places` allows. Results that cannot be written
-    /// are recorded in `places`.
+    /// Downloads task results below `root`. `places` decides which existing files may be
+    /// overwritten, and records the results that cannot be written.
     ///
     /// # Errors
-    /// Fails if the master cannot be reached, or lacks a file for a command. Earlier files are in
-    /// place.
+    /// Fails if the master cannot be reached or, in a command-line run, if a transfer keeps
+    /// failing. Files downloaded before the error are kept.
     pub(crate) async fn get_results(
         &self,
         root: &Path,
@@ -628,12 +634,14 @@ impl Client {
         })
     }
 
-    /// Lets the master delete the sent files that no task names.
+    /// Closes the bulk connection, which lets the master delete uploaded files that no task refers
+    /// to.
     pub(crate) async fn release_files(&self) {
         self.files.close().await;
     }
 
-    /// Returns an error if the user's role may not send such a frame. The master would only close the connection.
+    /// Returns an error if the user's role may not send frames of this kind. The client checks
+    /// first because the master would just close the connection.
     fn check_allowed(&self, kind: FrameKind) -> Result<(), ClientError> {
         if allowed(self.user.role, kind) {
             Ok(())
@@ -703,5 +711,5 @@ fn session_error(failure: &OnceLock<ClientError>) -> ClientError {
     failure.expect("a session ends by failing, or by a close that takes the client away")
 }
 
-/// Requests queued for the session; further callers wait.
+/// Maximum number of requests queued for the session. Further callers wait.
 const REQUESTS_QUEUED_MAX: usize = 64;

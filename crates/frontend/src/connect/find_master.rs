@@ -1,4 +1,8 @@
-//! Finds the master of a project: by its address, by the catalog, or among those of this host.
+//! Finds a project's master by address, in the catalog, or on this host.
+//!
+//! Each master writes a registration file, named after its project, to the user's state directory.
+//! A host that has *joined* a federation with an invitation token can also use the addresses from
+//! that token; see `joined`.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,10 +26,10 @@ use crate::records::dirs;
 use crate::records::running_runs::{RunningRun, running_runs};
 use crate::{Client, ClientOptions, FileError, Relocation, ShareDir, user_credentials};
 
-/// Time to reconnect to a master that was lost: its host may have to restart.
+/// How long to keep reconnecting to a lost master. Allows for a reboot of its host.
 pub const RECONNECT_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// The ways in which a user names a master.
+/// The options with which the user selects a master.
 #[derive(Clone, Debug, Default)]
 pub struct MasterLocation {
     pub project: Option<String>,
@@ -33,7 +37,7 @@ pub struct MasterLocation {
     pub address: Option<String>,
     /// Addresses of the catalog's replicas, if the project is to be looked up there.
     pub catalog: Option<Vec<String>>,
-    /// The directory of the federation's keys, if it is not the user's.
+    /// The key directory, if it differs from the user's default.
     pub keys: Option<PathBuf>,
     /// Whether the embedded master of an active `muster run` may be selected.
     pub includes_runs: bool,
@@ -56,40 +60,40 @@ impl MasterLocation {
         }
     }
 
-    /// Returns the options that name the same master to another command of this program.
+    /// Returns the command-line arguments that select the same master in another `muster` command.
     ///
     /// # Errors
     /// Fails if no project was given, and this host has none or several.
     pub fn words(&self) -> Result<Vec<String>, CommandError> {
-        let mut words = match &self.address {
+        let mut arguments = match &self.address {
             Some(address) => vec!["--master".to_owned(), address.clone()],
             None => vec!["--project".to_owned(), self.name()?],
         };
         if let Some(keys) = &self.keys {
-            words.extend(["--keys".to_owned(), keys.display().to_string()]);
+            arguments.extend(["--keys".to_owned(), keys.display().to_string()]);
         }
         if let Some(catalog) = &self.catalog {
-            words.extend(["--catalog".to_owned(), catalog.join(",")]);
+            arguments.extend(["--catalog".to_owned(), catalog.join(",")]);
         }
-        Ok(words)
+        Ok(arguments)
     }
 
-    /// Returns the only project of this host's masters. If there is none, falls back to an active
-    /// `muster run`, and then to the only project of the federation that this host has joined.
+    /// Returns the project to use if none was given: the only one running on this host. Falls back
+    /// to an active `muster run`, and then to the only project in the joined federation.
     fn only_project(&self) -> Result<String, CommandError> {
-        let mut known = projects_here()?;
-        if self.includes_runs && known.is_empty() {
-            known.extend(running_runs().into_iter().map(|run| run.name));
+        let mut projects = projects_here()?;
+        if self.includes_runs && projects.is_empty() {
+            projects.extend(running_runs().into_iter().map(|run| run.name));
         }
-        if known.is_empty() {
-            known = joined::projects(self.keys.as_deref());
+        if projects.is_empty() {
+            projects = joined::projects(self.keys.as_deref());
         }
-        match &known[..] {
+        match &projects[..] {
             [name] => Ok(name.clone()),
             [] if joined::host(self.keys.as_deref()).is_some() => {
                 Err(NoMaster::NoneInFederation.into())
             }
-            _ => Err(NoMaster::Ambiguous { known }.into()),
+            _ => Err(NoMaster::Ambiguous { known: projects }.into()),
         }
     }
 
@@ -112,7 +116,7 @@ impl MasterLocation {
         }
     }
 
-    /// Returns the master's address: as given, or by the project in the catalog or on this host.
+    /// Returns the given address, or else looks the project up in the catalog or on this host.
     ///
     /// # Errors
     /// Fails if the address is invalid, the project is unknown, or there are no keys.
@@ -121,7 +125,7 @@ impl MasterLocation {
         self.find(&credentials).await
     }
 
-    /// Finds the master's address: as given, or by the project in the catalog or on this host.
+    /// Implements `address` with credentials that are already loaded.
     ///
     /// # Errors
     /// Fails if the address is invalid, or the project is unknown.
@@ -144,7 +148,7 @@ impl MasterLocation {
             return Ok(found);
         }
         let Some(host) = joined::host(self.keys.as_deref()) else {
-            // A standby may have taken over.
+            // Ask the catalog, because a standby on another host may have taken over.
             let found = match joined::catalog(self.keys.as_deref()) {
                 Some(catalog) => find_in_catalog(catalog, &name, credentials)
                     .await
@@ -158,9 +162,9 @@ impl MasterLocation {
         Ok(found.ok_or(NoMaster::NotInFederation { name })?)
     }
 
-    /// Whether there is a catalog that answers and lists the project. Blocks.
+    /// Returns whether a catalog was given, answers, and lists the project. Blocks.
     pub fn is_in_catalog(&self) -> bool {
-        let ask = || {
+        let look_up = || {
             let (catalog, project) = self.catalog.clone().zip(self.project.as_ref())?;
             let credentials = Arc::new(user_credentials(self.keys.clone()).ok()?);
             block_on(find_in_catalog_within(
@@ -172,16 +176,17 @@ impl MasterLocation {
             .ok()?
             .ok()?
         };
-        ask().is_some()
+        look_up().is_some()
     }
 
-    /// Returns where the master is looked for if it moves.
+    /// Returns where a client should search for the master if it moves.
     pub fn relocation(&self) -> Relocation {
         let catalog = self
             .catalog
             .clone()
             .or_else(|| joined::catalog(self.keys.as_deref()));
-        // The master of a program may have keys of its own, which the catalog refuses.
+        // Skip the catalog if the master uses different keys, which the catalog would reject. A
+        // master embedded in a program may do so.
         Relocation::by(
             catalog
                 .filter(|_| self.keys_of_master() == self.keys)
@@ -219,7 +224,8 @@ impl MasterLocation {
                 durability: muster_store::Durability::Synced,
                 role: Role::Master,
                 address,
-                // The master may have been killed, and another master may now have its address.
+                // Have the client verify the project, because another master may have taken the
+                // address of a killed one.
                 project: match (&self.address, &run) {
                     (None, None) => Some(self.name()?),
                     _ => None,
@@ -237,7 +243,8 @@ impl MasterLocation {
             Client::connect_within(options, CONNECT_TIMEOUT)
                 .await
                 .map_err(|error| {
-                    // A killed master leaves its registration, and a free port.
+                    // Report "not running" if the registration file exists but its port is free,
+                    // which means that the master was killed.
                     let is_killed = |name: &String| {
                         find_on_this_host(name).is_ok_and(|registered| registered == Some(address))
                             && std::net::UdpSocket::bind(address).is_ok()
@@ -250,7 +257,8 @@ impl MasterLocation {
     }
 }
 
-/// Finds a project's master in the catalog, if there is one, else on this host, else by this host's token. Blocks.
+/// Looks for a project's master in the catalog, then on this host, then through this host's
+/// invitation token. Blocks.
 ///
 /// # Errors
 /// Fails if the catalog does not answer within `timeout`, or a system call fails.
@@ -281,7 +289,8 @@ pub fn find_project(
     }
 }
 
-/// Returns the local authority of a host that has joined, if the master of `project` on this host has its keys.
+/// Returns the key directory of this host's local certificate authority, if that authority issued
+/// the certificate of `project`'s master.
 pub(crate) fn local_keys_of(project: &str, keys: Option<&Path>) -> Option<PathBuf> {
     let local = joined::local_keys(keys)?;
     let master = Credentials::load(&state_dir_here(project)?).ok()??;
@@ -335,10 +344,10 @@ pub(super) async fn find_in_catalog_within(
     Ok(addresses::first_that_answers(&found?, credentials, &[Role::Master]).await)
 }
 
-/// Returns the address of a master of the user's that runs on this host; `None` if there is none of this project.
+/// Returns the address in the registration file of `project`, or `None` if there is no such file.
 ///
 /// # Errors
-/// Fails if the file in which the master registers cannot be read, or holds no address.
+/// Fails if the registration file cannot be read or has no usable address.
 pub fn find_on_this_host(project: &str) -> Result<Option<SocketAddr>, CommandError> {
     let path = projects_dir()?.join(project);
     match fs::read_to_string(&path) {
@@ -348,28 +357,29 @@ pub fn find_on_this_host(project: &str) -> Result<Option<SocketAddr>, CommandErr
     }
 }
 
-/// Returns the state directory of a master of the user's, if it has registered one.
+/// Returns the state directory from the registration file of `project`.
 pub fn state_dir_here(project: &str) -> Option<PathBuf> {
-    let registered = fs::read_to_string(projects_dir().ok()?.join(project)).ok()?;
-    // The address and the host come first.
-    registered.lines().nth(2).map(PathBuf::from)
+    let registration = fs::read_to_string(projects_dir().ok()?.join(project)).ok()?;
+    // Skip the lines with the address and the host name.
+    registration.lines().nth(2).map(PathBuf::from)
 }
 
-/// Resolves what a master has registered: the address at which it listens, and its host, which may share this home directory.
+/// Parses a registration file and returns the address to dial. The master may run on another host
+/// that shares this home directory.
 fn resolve_registered(
     project: &str,
-    registered: &str,
+    registration: &str,
     this_host: &str,
 ) -> Result<SocketAddr, CommandError> {
-    let mut lines = registered.lines();
+    let mut lines = registration.lines();
     let address = resolve_address(lines.next().unwrap_or_default())?;
     match lines.next() {
         Some(host) if host != this_host && address.ip().is_unspecified() => {
             let by_name = resolve_address(&format!("{host}:{}", address.port()));
-            let outer = lines
+            let external_address = lines
                 .nth(1)
                 .and_then(|line| line.split(',').next()?.parse().ok());
-            Ok(by_name.or_else(|error| outer.ok_or(error))?)
+            Ok(by_name.or_else(|error| external_address.ok_or(error))?)
         }
         Some(host) if host != this_host && address.ip().is_loopback() => {
             let (name, host) = (project.to_owned(), host.to_owned());
@@ -395,7 +405,7 @@ pub enum NoMaster {
          with --listen 0.0.0.0:PORT"
     )]
     OnOtherHost { name: String, host: String },
-    /// No project was named, and not exactly one master runs on this host.
+    /// No project was given, and this host runs either no master or several.
     #[error(
         "no project is specified: pass --project NAME or --master ADDR:PORT{}",
         known_projects(known)
@@ -411,7 +421,7 @@ pub enum NoMaster {
         stopped_projects()
     )]
     NoneInFederation,
-    /// Neither the catalog nor the masters of this host's token have this project.
+    /// The project is unknown to the catalog and to the masters in this host's invitation token.
     #[error(
         "no master of project {name} answers in the federation that this host has joined: check the \
          name, ask the project's owner whether it is running, or pass --master ADDR:PORT or --catalog ADDR:PORT"
@@ -455,13 +465,13 @@ impl Diagnostic for NoMaster {
     }
 }
 
-fn known_projects(known: &[String]) -> String {
-    match known {
+fn known_projects(projects: &[String]) -> String {
+    match projects {
         [] => format!(
             "; no master of yours runs on this host{}",
             stopped_projects()
         ),
-        known => format!("; the projects are {}", known.join(", ")),
+        projects => format!("; the projects are {}", projects.join(", ")),
     }
 }
 
@@ -487,7 +497,7 @@ pub fn stored_projects() -> Vec<String> {
     names
 }
 
-/// Names the projects whose state is on this host, and the command that starts one.
+/// Formats a hint that lists this host's stopped projects and says how to restart one.
 fn stopped_projects() -> String {
     let names = stored_projects();
     let name = match &names[..] {
@@ -501,7 +511,8 @@ fn stopped_projects() -> String {
     )
 }
 
-/// Returns the name of a project, with the work that waits in its journal on this host.
+/// Formats a project name with its counts of waiting tasks and undelivered results, read from its
+/// journal.
 fn with_waiting_tasks(name: &str) -> String {
     let state = dirs::state().ok().filter(|_| is_name(name));
     match state.and_then(|state| StoppedMaster::read(&state.join("masters").join(name))) {
@@ -526,41 +537,41 @@ fn with_waiting_tasks(name: &str) -> String {
     }
 }
 
-/// Returns the addresses at which other hosts reach the masters of this one.
+/// Returns the addresses at which other hosts can reach this host's masters.
 ///
 /// # Errors
 /// Fails if there is no home directory.
 pub fn advertised_by_masters_here() -> Result<Vec<String>, CommandError> {
-    let mut found = Vec::new();
+    let mut advertised = Vec::new();
     for project in projects_here()? {
         let text = fs::read_to_string(projects_dir()?.join(project)).unwrap_or_default();
-        if let Some(given) = text.lines().nth(4).filter(|line| !line.is_empty()) {
-            found.extend(given.split(',').map(str::to_owned));
+        if let Some(configured) = text.lines().nth(4).filter(|line| !line.is_empty()) {
+            advertised.extend(configured.split(',').map(str::to_owned));
             continue;
         }
         let mut lines = text.lines();
         let address: Option<SocketAddr> = lines.next().and_then(|line| line.parse().ok());
         let Some(address) = address else { continue };
         let host = lines.next().filter(|host| *host != host_name());
-        found.extend(match host {
+        advertised.extend(match host {
             Some(host) => {
-                let outer = lines.nth(1).into_iter().flat_map(|line| line.split(','));
-                let named = format!("{host}:{}", address.port());
-                addresses::for_other_hosts(outer.map(str::to_owned).chain([named]).collect())
+                let external_address = lines.nth(1).into_iter().flat_map(|line| line.split(','));
+                let host_address = format!("{host}:{}", address.port());
+                addresses::for_other_hosts(external_address.map(str::to_owned).chain([host_address]).collect())
             }
             None => addresses::advertised_addresses(address, &[]),
         });
     }
-    found.dedup();
-    Ok(found)
+    advertised.dedup();
+    Ok(advertised)
 }
 
-/// Returns the directory in which the masters of this host register.
+/// Returns the directory with the masters' registration files.
 fn projects_dir() -> Result<PathBuf, CommandError> {
     Ok(dirs::state()?.join("projects"))
 }
 
-/// Returns the projects of this host's masters, in order.
+/// Returns the sorted names of the projects registered on this host.
 pub fn projects_here() -> Result<Vec<String>, CommandError> {
     let entries = fs::read_dir(projects_dir()?)
         .into_iter()
@@ -585,14 +596,14 @@ pub async fn choose_address(
     text: &str,
     credentials: &Credentials,
 ) -> SocketAddr {
-    let mut all = addresses::resolve(&[text.to_owned()]).await;
-    all.retain(|address| *address != first && !address.ip().is_unspecified());
-    all.insert(0, first);
+    let mut candidates = addresses::resolve(&[text.to_owned()]).await;
+    candidates.retain(|address| *address != first && !address.ip().is_unspecified());
+    candidates.insert(0, first);
     let roles = &[Role::Master, Role::Foreman, Role::Catalog];
-    (addresses::first_that_answers(&all, credentials, roles).await).unwrap_or(first)
+    (addresses::first_that_answers(&candidates, credentials, roles).await).unwrap_or(first)
 }
 
-/// Time to connect to a master.
+/// Timeout for the initial connection to a master.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a command waits for replicas that answer but have no leader. One round of an election
 /// takes up to ten round trips, so this allows for a split vote at a round-trip time of 1.5 s.
@@ -609,7 +620,7 @@ mod tests {
             found.map_err(|error| error.to_string())
         };
         let here: SocketAddr = "127.0.0.1:9123".parse().expect("an address");
-        // Earlier releases wrote no host.
+        // The first case has no host line, as in files written by earlier releases.
         for registered in [
             "0.0.0.0:9123\n",
             "0.0.0.0:9123\nnode7\n",

@@ -1,5 +1,8 @@
-//! The addresses that a host learned from its invitation token: the catalog and the inviter's
-//! masters.
+//! Finds masters and keys on a host that has joined a federation with an invitation token.
+//!
+//! The token lists the addresses of the catalog and of the inviter's masters. If the invitation
+//! does not allow the host to run masters or workers, it runs them under a *local authority*: a
+//! separate certificate authority for this host only.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -26,27 +29,27 @@ use crate::user_credentials;
 /// Opens the keys of a host that has joined a federation. Damaged keys yield `None`, because the
 /// code that uses the keys reports the error.
 pub fn host(keys: Option<&Path>) -> Option<JoinedHost> {
-    let given = keys.filter(|keys| !keys.as_os_str().is_empty());
-    JoinedHost::open(&given.map(Path::to_owned).or_else(|| dirs::keys().ok())?).ok()?
+    let key_dir = keys.filter(|keys| !keys.as_os_str().is_empty());
+    JoinedHost::open(&key_dir.map(Path::to_owned).or_else(|| dirs::keys().ok())?).ok()?
 }
 
-/// Returns the replicas that this account knows: by its token or its parents, or because it runs one
-/// as a service.
+/// Returns the catalog replicas known from the token, from masters and foremen, or because this
+/// account runs a replica as a service.
 pub fn catalog(keys: Option<&Path>) -> Option<Vec<String>> {
-    let given = keys.filter(|keys| !keys.as_os_str().is_empty());
+    let key_dir = keys.filter(|keys| !keys.as_os_str().is_empty());
     let replicas = match host(keys) {
         Some(host) => host.replicas(),
-        None => KnownReplicas::read(&given.map(Path::to_owned).or_else(|| dirs::keys().ok())?),
+        None => KnownReplicas::read(&key_dir.map(Path::to_owned).or_else(|| dirs::keys().ok())?),
     };
     Some(replicas).filter(|replicas| !replicas.is_empty())
 }
 
-/// Returns the projects of the token's catalog and masters. Blocks; the result is cached for the
-/// process.
+/// Returns the projects in the catalog, or else the projects of the token's masters. Blocks; the
+/// result is cached for the process.
 pub fn projects(keys: Option<&Path>) -> Vec<String> {
     static KNOWN: Mutex<Option<(Option<PathBuf>, Vec<String>)>> = Mutex::new(None);
-    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some((_, names)) = known.as_ref().filter(|(of, _)| of.as_deref() == keys) {
+    let mut cache = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((_, names)) = cache.as_ref().filter(|(cached_keys, _)| cached_keys.as_deref() == keys) {
         return names.clone();
     }
     let mut names = registered_projects(keys).unwrap_or_default();
@@ -55,7 +58,7 @@ pub fn projects(keys: Option<&Path>) -> Vec<String> {
     }
     names.sort();
     names.dedup();
-    *known = Some((keys.map(Path::to_owned), names.clone()));
+    *cache = Some((keys.map(Path::to_owned), names.clone()));
     names
 }
 
@@ -68,31 +71,31 @@ fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
     }
     let replicas = catalog(keys)?;
     let credentials = Arc::new(user_credentials(keys.map(Path::to_owned)).ok()?);
-    let listed = block_on(async {
+    let listing = block_on(async {
         let client = catalog::CatalogClient::new(replicas, credentials);
         let filter = Filter {
             kind: KeyKind::Project,
             names: Pattern::All,
         };
-        let listed = client
+        let listing = client
             .list(&filter, Freshness::Stale, CONNECT_TIMEOUT)
             .await;
         client.close().await;
-        listed
+        listing
     });
     Some(
-        listed
+        listing
             .ok()?
             .ok()?
             .0
             .into_iter()
-            .map(|named| named.key.name)
+            .map(|entry| entry.key.name)
             .collect(),
     )
 }
 
-/// Asks a tunnel for the projects. Returns `None` if the tunnel of a site is down, because the site
-/// may still reach a replica directly.
+/// Lists the projects through the ssh tunnel. Returns `None` if a site's tunnel is down, because
+/// the site may still reach a replica directly.
 async fn tunnelled_projects(route: &SshRoute) -> Option<Vec<String>> {
     let names = route.ask(&RouteRequest::Projects).await.ok();
     names.or_else(|| route.settings.login.is_some().then(Vec::new))
@@ -110,11 +113,11 @@ pub(crate) async fn find(
     if let Some(route) = host.route()
         && let Some(mut names) = tunnelled_projects(&route).await
     {
-        if let Some(other) = names
+        if let Some(other_project) = names
             .first()
             .filter(|_| !names.iter().any(|name| name == project) && host.replicas().is_empty())
         {
-            let master = route.address(Destination::Project(other.clone()));
+            let master = route.address(Destination::Project(other_project.clone()));
             tokio::time::timeout(CONNECT_TIMEOUT, learn_catalog(master, credentials))
                 .await
                 .ok();
@@ -124,7 +127,7 @@ pub(crate) async fn find(
         return Ok(is_known.then(|| route.address(Destination::Project(project.to_owned()))));
     }
     let replicas = host.replicas();
-    let registered = if replicas.is_empty() {
+    let catalog_result = if replicas.is_empty() {
         Ok(None)
     } else {
         tokio::select! {
@@ -132,37 +135,39 @@ pub(crate) async fn find(
             Some(found) = find_without_catalog(host, project, credentials) => return Ok(Some(found)),
         }
     };
-    if let Ok(None) | Err(_) = registered
+    if let Ok(None) | Err(_) = catalog_result
         && let Some((text, _)) = masters(host).into_iter().find(|(_, name)| name == project)
     {
-        let all = addresses::resolve(&[text]).await;
-        return Ok(addresses::first_that_answers(&all, credentials, &[Role::Master]).await);
+        let candidates = addresses::resolve(&[text]).await;
+        return Ok(addresses::first_that_answers(&candidates, credentials, &[Role::Master]).await);
     }
-    // The masters come first, so that a catalog without a quorum delays only commands that need it.
-    if registered == Err(CatalogError::NoQuorum) {
-        let rest = ELECTION_TIMEOUT - CONNECT_TIMEOUT;
-        return find_in_catalog_within(replicas, project, credentials, rest).await;
+    // Wait for a catalog election only after trying the masters, so that it delays only commands
+    // that need the catalog.
+    if catalog_result == Err(CatalogError::NoQuorum) {
+        let remaining_timeout = ELECTION_TIMEOUT - CONNECT_TIMEOUT;
+        return find_in_catalog_within(replicas, project, credentials, remaining_timeout).await;
     }
-    registered
+    catalog_result
 }
 
-/// Asks a master for a catalog that is newer than this host's invitation.
+/// Asks a master for the catalog's addresses, in case the catalog was set up after this host was
+/// invited.
 async fn learn_catalog(master: SocketAddr, credentials: &Credentials) -> Option<()> {
     let link = dial(master, credentials, LinkKind::Control, &[Role::Master])
         .await
         .ok()?;
     let (_sending, mut frames) = exchange_hello(&link, LinkSide::Dialer).await.ok()?;
     loop {
-        if let Frame::Addresses(told) = frames.next(Role::Master).await.ok()? {
-            KnownReplicas::learn(credentials, &told.catalog);
+        if let Frame::Addresses(announcement) = frames.next(Role::Master).await.ok()? {
+            KnownReplicas::learn(credentials, &announcement.catalog);
             link.close(CloseCode::Done);
             return Some(());
         }
     }
 }
 
-/// Returns the first master of the token that has the project, if the catalog is slow to answer. If
-/// that master is only the standby now, the client asks the catalog again.
+/// Gives the catalog a head start, then returns the first master in the token that serves
+/// `project`. If that master has become the standby, the client asks the catalog again.
 async fn find_without_catalog(
     host: &JoinedHost,
     project: &str,
@@ -180,7 +185,7 @@ async fn find_without_catalog(
     None
 }
 
-/// Returns the addresses of the token at which masters answer, with their projects.
+/// Returns the address and project of each master in the token that answers.
 fn masters(host: &JoinedHost) -> Vec<(String, String)> {
     let peers = host.peers_at(host.parents()).into_iter();
     peers
@@ -219,7 +224,7 @@ pub fn local_keys(keys: Option<&Path>) -> Option<PathBuf> {
 /// Returns the local authority's directory for a worker whose parent is on this host, if the
 /// federation does not allow this host to run workers.
 pub fn keys_for_local_worker(keys: &Path, parent: SocketAddr) -> Option<PathBuf> {
-    let may_run_none = host(Some(keys)).is_some_and(|host| {
+    let lacks_worker_role = host(Some(keys)).is_some_and(|host| {
         let runs_workers = |role| matches!(role, Role::Foreman | Role::Worker);
         matches!(
             host.credentials.peer().role,
@@ -227,7 +232,7 @@ pub fn keys_for_local_worker(keys: &Path, parent: SocketAddr) -> Option<PathBuf>
         ) && !(host.roles().iter()).any(|joined| runs_workers(joined.credentials.peer().role))
     });
     local_keys(Some(keys))
-        .filter(|_| may_run_none && addresses::is_own_address(parent, parent.port()))
+        .filter(|_| lacks_worker_role && addresses::is_own_address(parent, parent.port()))
 }
 
 const CATALOG_HEAD_START: Duration = Duration::from_millis(500);

@@ -1,4 +1,4 @@
-//! Opens the ssh tunnel of a person who has joined with `--ssh`, before a command needs it.
+//! Opens the ssh tunnel on demand, for users who joined a federation with `--ssh`.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -12,7 +12,8 @@ use muster_transport::route::{RouteRequest, SshRoute};
 use muster_transport::runtime::limits::spawn_thread;
 use tokio::time::sleep;
 
-/// Logs in unless the tunnel of these keys is open. Does nothing for other keys.
+/// Opens the tunnel configured in the key directory `keys`. Does nothing if there is none, or it is
+/// already open.
 ///
 /// A failure is printed to standard error but is not fatal, because the caller may only need a
 /// master on this host.
@@ -62,7 +63,8 @@ pub(super) async fn keep_open(route: SshRoute) {
                 route.keys().to_owned(),
                 tokio::sync::oneshot::channel::<()>(),
             );
-            // A runtime would wait for a blocking task at exit, and so for an unanswered prompt.
+            // Use a plain thread. At exit the runtime waits for its blocking tasks, so an
+            // unanswered ssh prompt would hang the process.
             spawn_thread(move || {
                 ensure_open(&keys);
                 drop(sender);
@@ -80,5 +82,6 @@ pub fn is_logging_in() -> bool {
 static IS_LOGGING_IN: AtomicBool = AtomicBool::new(false);
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// One command loads its keys several times, and must try to log in only once.
+/// Minimum time between a failed login and the next attempt. A command loads its keys several
+/// times, but should try to log in only once.
 const RETRY_AFTER_MS: u64 = 30_000;

@@ -34,7 +34,7 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         .collect();
     json!({
         "schema": "muster.status/1",
-        // A foreman has no epoch.
+        // Only masters have an epoch, so zero means a foreman.
         "role": if status.epoch > 0 { "master" } else { "foreman" },
         "project": project,
         "epoch": status.epoch,
@@ -88,7 +88,7 @@ pub fn note_texts(notes: &[Sentence<Note>]) -> Value {
     notes.iter().map(ToString::to_string).collect()
 }
 
-/// Returns each note with its kind and its details. These are null if only its text is known.
+/// Returns each note as an object. `kind` and `details` are null for plain-text notes.
 pub fn typed_notes(notes: &[Sentence<Note>]) -> Value {
     let to_json = |note: &Sentence<Note>| {
         let (kind, details) = split_variant(json!(note.typed().map(|typed| &typed.kind)));
@@ -97,7 +97,7 @@ pub fn typed_notes(notes: &[Sentence<Note>]) -> Value {
     notes.iter().map(to_json).collect()
 }
 
-/// Returns a queue of waiting tasks with the reason of its first task.
+/// Returns a queue of waiting tasks as JSON, including why its first task is waiting.
 pub fn waiting_queue(queue: &WaitingQueue) -> Value {
     let wait = queue.reason.wait();
     let (kind, details) = split_variant(json!(wait.map(|(_, wait)| &wait.cause)));
@@ -192,17 +192,18 @@ fn file_json(file: &FileStatistics) -> Value {
     })
 }
 
-/// Returns the share of requests that needed no transfer of their own: the file was cached, or on its way. `None`
-/// without requests.
+/// Returns the fraction of requests for a file that was already cached or being fetched, or `None`
+/// if there were no requests.
 pub fn hit_rate(cache: &CacheStatus) -> Option<f64> {
-    let served = cache.hits.saturating_add(cache.joined);
-    (cache.wanted > 0).then(|| served as f64 / cache.wanted as f64)
+    let hits = cache.hits.saturating_add(cache.joined);
+    (cache.wanted > 0).then(|| hits as f64 / cache.wanted as f64)
 }
 
 /// Returns the number of workers below a master or foreman, at any depth.
 pub fn worker_count(status: &StatusReply) -> u64 {
     let links = || status.links.iter().filter(|link| link.is_below);
-    // Each foreman is a child of the sender or of another foreman.
+    // Workers are all children minus the foremen, because each foreman is counted once as a child
+    // of the reporting process or of another foreman.
     let foremen = links()
         .filter(|link| link.peer.role == Role::Foreman)
         .count()

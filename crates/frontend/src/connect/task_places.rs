@@ -1,5 +1,5 @@
-//! Completes the master's records of open tasks with details that only the sites know: phase,
-//! worker and run time.
+//! Adds details that only the sites know to the master's records of unfinished tasks: phase, worker
+//! and run time.
 
 use std::collections::HashMap;
 
@@ -21,13 +21,13 @@ pub struct TaskPlaces {
 #[derive(Debug)]
 struct Place {
     phase: Phase,
-    /// The index of the task's worker in the page.
+    /// Index into `page.workers`, if the task is on a worker.
     worker: Option<usize>,
     run_time: Span,
 }
 
 impl TaskPlaces {
-    /// Queries a master's sites. Earlier releases return no information.
+    /// Queries the sites through the master. The result is empty for older masters.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -35,9 +35,9 @@ impl TaskPlaces {
         Ok(TaskPlaces::of(client.workers().await?.unwrap_or_default()))
     }
 
-    /// Returns the places that a list of workers names.
+    /// Builds the snapshot from a worker listing.
     pub fn of(page: WorkerPage) -> TaskPlaces {
-        let at_sites = page.tasks_at_sites.iter().map(|(task, phase)| {
+        let site_tasks = page.tasks_at_sites.iter().map(|(task, phase)| {
             (
                 *task,
                 Place {
@@ -47,20 +47,20 @@ impl TaskPlaces {
                 },
             )
         });
-        let mut tasks: HashMap<TaskId, Place> = at_sites.collect();
-        for (number, worker) in page.workers.iter().enumerate() {
+        let mut tasks: HashMap<TaskId, Place> = site_tasks.collect();
+        for (worker_index, worker) in page.workers.iter().enumerate() {
             for task in &worker.tasks {
-                let place = Place {
+                let location = Place {
                     phase: task.run_time.map_or(Phase::Staging, |_| Phase::Running),
-                    worker: Some(number),
+                    worker: Some(worker_index),
                     run_time: task.run_time.unwrap_or_default(),
                 };
-                // Of two runs of a straggler, the longer one is shown.
+                // A straggler may run on two workers at once. Show the attempt that has run longer.
                 if tasks
                     .get(&task.task)
-                    .is_none_or(|known| known.run_time <= place.run_time)
+                    .is_none_or(|existing| existing.run_time <= location.run_time)
                 {
-                    tasks.insert(task.task, place);
+                    tasks.insert(task.task, location);
                 }
             }
         }
@@ -72,14 +72,14 @@ impl TaskPlaces {
         &self.page.notes
     }
 
-    /// Completes the record of an open task.
+    /// Fills in the phase, run time, site and host of an unfinished task.
     pub fn complete(&self, record: &mut TaskRecord) {
         let is_open = [TaskState::Waiting, TaskState::Running].contains(&record.state);
-        let Some(place) = self.tasks.get(&record.task).filter(|_| is_open) else {
+        let Some(location) = self.tasks.get(&record.task).filter(|_| is_open) else {
             return;
         };
-        (record.open_phase, record.wall) = (Some(place.phase), place.run_time);
-        if let Some(worker) = place.worker.map(|number| &self.page.workers[number]) {
+        (record.open_phase, record.wall) = (Some(location.phase), location.run_time);
+        if let Some(worker) = location.worker.map(|worker_index| &self.page.workers[worker_index]) {
             record.site.clone_from(&worker.key.site);
             record.host.clone_from(&worker.key.name);
         }

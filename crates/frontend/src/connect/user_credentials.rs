@@ -9,7 +9,7 @@ use muster_transport::keys::Keys;
 
 use crate::records::dirs;
 
-/// Issues a certificate for one command of the user; `keys` overrides the user's key directory.
+/// Issues a certificate for the current command. `keys` overrides the default key directory.
 ///
 /// # Errors
 /// Fails if the keys cannot be used.
@@ -25,7 +25,8 @@ pub fn user_credentials(keys: Option<PathBuf>) -> Result<Credentials, CommandErr
 /// Fails if the keys cannot be used.
 pub fn issue_user_credentials(keys: &Path, program: &str) -> Result<Credentials, IdentityError> {
     super::ssh_login::ensure_open(keys);
-    // Earlier releases closed the connection of a peer with the same name.
+    // Make the name unique, because earlier releases close an existing connection with the same
+    // name.
     let name = format!("{program}-{}-{}", std::process::id(), wall_ms());
     Keys::open(keys)?.issue_to_command(name)
 }

@@ -1,15 +1,16 @@
 //! Expands one command line into many by substituting arguments for placeholders.
 //!
-//! The notation is GNU parallel's. Unsupported notation causes an error or a warning (U1).
+//! The notation is GNU parallel's. Unsupported notation causes an error or a warning, so a command
+//! never silently behaves differently (guarantee U1).
 //!
-//! 1. `sources` splits the line at `:::`, and numbers the combinations of arguments. `table` and
-//!    `text_file` read the files among the sources. Only the sources are stored, so a million tasks
-//!    need no more memory than their sources.
+//! 1. `sources` splits the line at `:::` into argument lists, and numbers their combinations.
+//!    `table` and `text_file` read lists from files. Combinations are computed on demand, so a
+//!    million tasks need no more memory than their lists.
 //! 2. `braces` decides for each pair of braces whether it is a placeholder. `argument_part` and
 //!    `edit` compute the values of placeholders.
-//! 3. `command_pattern` fills a command. `script` reads the parts of it that a shell runs, and
-//!    `script_variables` keeps each argument one word there.
-//! 4. `notation` refuses, or warns of, what would mean something else under GNU parallel.
+//! 3. `command_pattern` substitutes the values into the command. `script` parses the parts that a
+//!    shell runs, and `script_variables` keeps the shell from splitting an argument.
+//! 4. `notation` reports commands that GNU parallel would interpret differently.
 //!
 //! The module performs no IO. The caller provides the function that reads files.
 

@@ -1,8 +1,9 @@
-//! Finds the local files that a command names, so that they can be uploaded to its sandbox.
+//! Finds the local files that a command mentions, so that they can be uploaded to its sandbox, the
+//! directory in which the task runs.
 //!
 //! A file name can be a whole argument, the text after an `=`, an item of a comma-separated list,
-//! or a wildcard in a script. The commands and Python's `map` share these rules. This module warns
-//! about files that are named but not uploaded. `notes` reports files that turn out to be missing
+//! or a glob in a script. The CLI and Python's `map` share these rules. This module warns about
+//! files that are mentioned but not uploaded. `notes` reports files that turn out to be missing
 //! when tasks run.
 
 mod declared_outputs;
@@ -37,11 +38,11 @@ pub struct NamedFile {
     pub name: RelPath,
 }
 
-/// The files that options declare for a task. Both sets are computed lazily.
+/// The inputs and outputs that the user declared with options. Both are computed lazily.
 pub struct Declarations<'a> {
     /// Returns the outputs of all tasks.
     pub outputs: &'a dyn Fn() -> &'a DeclaredOutputs,
-    /// Returns the inputs that options give to this task.
+    /// Returns the declared inputs of this task.
     pub inputs: &'a dyn Fn() -> SentFiles,
 }
 
@@ -62,7 +63,8 @@ struct Warnings {
 }
 
 impl CommandFiles {
-    /// Finds files among `entries`. Warnings name options in `syntax`.
+    /// Creates a finder. `entries` decides what is uploaded, and `syntax` how warnings spell
+    /// options.
     pub fn new(entries: LocalEntries, syntax: Syntax) -> CommandFiles {
         CommandFiles {
             entries,
@@ -78,11 +80,12 @@ impl CommandFiles {
         &self.entries
     }
 
-    /// Returns the files that the words without placeholders name.
-    pub fn shared(&self, command: &CommandPattern, declared: &Declarations<'_>) -> Vec<NamedFile> {
+    /// Returns the files that all tasks share, which are named by words without placeholders.
+    pub fn shared(&self, command: &CommandPattern, declarations: &Declarations<'_>) -> Vec<NamedFile> {
         let words = command.shared_words();
-        let mut search = self.search(declared);
-        // After `cd`, a star means the files of another directory.
+        let mut search = self.search(declarations);
+        // Do not warn about `*` or `.` if the command uses `cd`, because they may then refer to
+        // another directory.
         let changes_directory = words.iter().any(|word| word.text == "cd");
         for word in words.iter().filter(|_| self.entries.sends_files()) {
             if !word.pattern.as_deref().is_some_and(is_bare_star) {
@@ -97,19 +100,19 @@ impl CommandFiles {
         search.found
     }
 
-    /// Returns the files that the words with placeholders name, except the arguments themselves.
-    /// In `sandbox_row`, arguments from other directories have their names in the sandbox.
+    /// Returns the files that are specific to `row`, excluding its arguments themselves.
+    /// `sandbox_row` is the same row with paths as the task sees them.
     pub fn own(
         &self,
         command: &CommandPattern,
         row: &Row,
         sandbox_row: &Row,
-        declared: &Declarations<'_>,
+        declarations: &Declarations<'_>,
     ) -> Vec<NamedFile> {
         if !self.entries.sends_files() {
             return Vec::new();
         }
-        let mut search = self.search(declared);
+        let mut search = self.search(declarations);
         let is_large = |argument: &&String| self.entries.find(argument) == LocalEntry::Large;
         row.values
             .iter()
@@ -129,10 +132,10 @@ impl CommandFiles {
                 .filter(|word| !sandbox_row.values.contains(&word.text));
             words.for_each(|word| search.warn_of_plain_wildcard(&word.text));
         }
-        let given = (row != sandbox_row).then(|| command.own_words(row));
-        let given = given.filter(|given| given.len() == words.len());
-        for (given, word) in given.as_ref().unwrap_or(&words).iter().zip(&words) {
-            search.add_word_of_row(given, word, sandbox_row);
+        let original = (row != sandbox_row).then(|| command.own_words(row));
+        let original = original.filter(|original| original.len() == words.len());
+        for (original, word) in original.as_ref().unwrap_or(&words).iter().zip(&words) {
+            search.add_word_of_row(original, word, sandbox_row);
         }
         // Check only the first task, because each check may scan the files of all tasks.
         if !self.has_looked_for_patterns.swap(true, Ordering::Relaxed) {
@@ -144,28 +147,28 @@ impl CommandFiles {
         search.found
     }
 
-    /// Returns the paths that the text of an input names: itself, and what it matches as a pattern.
+    /// Returns `input` itself, followed by its matches if it is a glob.
     pub fn expand(&self, input: &str) -> Vec<String> {
         let matches = is_input_pattern(input).then(|| self.listings.matches(input));
         [vec![input.to_owned()], matches.unwrap_or_default()].concat()
     }
 
-    /// Returns the warnings that have come up since the last call.
+    /// Returns the warnings added since the last call.
     pub fn take_warnings(&self) -> Vec<String> {
         let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut warnings.pending)
     }
 
-    fn search<'a, 'd>(&'a self, declared: &'a Declarations<'d>) -> Search<'a, 'd> {
+    fn search<'a, 'd>(&'a self, declarations: &'a Declarations<'d>) -> Search<'a, 'd> {
         let (files, found) = (self, Vec::new());
         Search {
             files,
-            declared,
+            declared: declarations,
             found,
         }
     }
 
-    /// Adds a warning, unless it was given before.
+    /// Adds a warning, unless it is a duplicate.
     pub(crate) fn warn(&self, warning: String) {
         let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
         if warnings.given.len() < WARNINGS_MAX && warnings.given.insert(warning.clone()) {
@@ -182,51 +185,53 @@ struct Search<'a, 'd> {
 }
 
 impl Search<'_, '_> {
-    fn add_word_of_row(&mut self, given: &CommandWord, word: &CommandWord, sandbox_row: &Row) {
+    fn add_word_of_row(&mut self, original: &CommandWord, word: &CommandWord, sandbox_row: &Row) {
         if word.pattern.is_none() && sandbox_row.values.contains(&word.text) {
-            self.add_parts(&given.text, &word.text);
+            self.add_parts(&original.text, &word.text);
         } else {
-            self.add_word(given, word);
+            self.add_word(original, word);
         }
     }
 
-    /// Adds what a word names. `given` is the same word with the arguments as the user gave them.
-    fn add_word(&mut self, given: &CommandWord, word: &CommandWord) {
+    /// Adds the files that `word` names. `original` is the same word with the paths as the user typed
+    /// them.
+    fn add_word(&mut self, original: &CommandWord, word: &CommandWord) {
         let exists = || self.files.entries.contains(&word.text);
         if word.is_overwritten && exists() && (self.declared.outputs)().covers(&word.text) {
-            // The existing file is the result of an earlier run.
+            // Do not upload the file, because it is the result of an earlier run.
             return;
         }
-        if let Some((given, pattern)) = given.pattern.as_ref().zip(word.pattern.as_ref()) {
-            self.add_matches(given, pattern);
+        if let Some((original, pattern)) = original.pattern.as_ref().zip(word.pattern.as_ref()) {
+            self.add_matches(original, pattern);
         }
-        self.add_path(&given.text, &word.text);
-        self.add_parts(&given.text, &word.text);
+        self.add_path(&original.text, &word.text);
+        self.add_parts(&original.text, &word.text);
     }
 
     /// Adds the files in `--config=FILE`, `if=FILE` and `FILE,FILE`.
-    fn add_parts(&mut self, given: &str, word: &str) {
-        for (given, part) in parts_of(given).zip(parts_of(word)) {
-            // Earlier releases send the value of an option even if it is an output.
+    fn add_parts(&mut self, original: &str, word: &str) {
+        for (original, part) in parts_of(original).zip(parts_of(word)) {
+            // For compatibility with earlier releases, upload an option's value even if it is an
+            // output.
             let is_value = word.starts_with('-') && word.ends_with(part);
-            let exists = || self.files.entries.find(given) != LocalEntry::None;
+            let exists = || self.files.entries.find(original) != LocalEntry::None;
             if is_value || exists() && !(self.declared.outputs)().has_name(part) {
-                self.add_path(given, part);
+                self.add_path(original, part);
             }
         }
     }
 
-    fn add_path(&mut self, given: &str, word: &str) {
-        // An absolute path means the same at the worker.
+    fn add_path(&mut self, original: &str, word: &str) {
+        // Absolute paths are not uploaded, because the task opens them on the worker.
         if word.starts_with('/') {
             return;
         }
-        // A file whose name is derived from an argument, such as a paired file, is in the
-        // argument's directory.
-        let is_beside = given != word
-            && self.files.entries.find(given) != LocalEntry::None
+        // Look in the argument's original directory for a file whose name is derived from the
+        // argument, such as a paired file.
+        let is_next_to_argument = original != word
+            && self.files.entries.find(original) != LocalEntry::None
             && !(self.declared.outputs)().has_name(word);
-        let path = if is_beside { given } else { word };
+        let path = if is_next_to_argument { original } else { word };
         match self.files.entries.find(path) {
             LocalEntry::Uploaded => self.push(path, word),
             LocalEntry::Large => self.warn_of_directory(path),
@@ -234,14 +239,14 @@ impl Search<'_, '_> {
         }
     }
 
-    fn add_matches(&mut self, given: &str, pattern: &str) {
+    fn add_matches(&mut self, original: &str, pattern: &str) {
         if pattern.starts_with('/') {
             return;
         }
-        let (given_base, base) = (listings::base_of(given), listings::base_of(pattern));
+        let (original_base, base) = (listings::base_of(original), listings::base_of(pattern));
         let name_of =
-            |path: &str| format!("{base}{}", path.strip_prefix(&given_base).unwrap_or(path));
-        let mut paths = self.files.listings.matches(given);
+            |path: &str| format!("{base}{}", path.strip_prefix(&original_base).unwrap_or(path));
+        let mut paths = self.files.listings.matches(original);
         paths.retain(|path| !(self.declared.outputs)().is_result_of(pattern, &name_of(path)));
         if local_entries::is_within_limit(&paths) {
             for path in paths
@@ -254,8 +259,8 @@ impl Search<'_, '_> {
             let (limit, syntax) = (local_entries::describe_limit(), self.files.syntax);
             self.files.warn(format!(
                 "the files that {} matches are {limit}, so they are not sent: add {} or {}",
-                shown(given),
-                syntax.input(given),
+                shown(original),
+                syntax.input(original),
                 syntax.in_place()
             ));
         }
@@ -280,8 +285,8 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Warns of a name that only the task can compute, if its `pattern` matches files that are not
-    /// uploaded.
+    /// Warns if a name that is computed at run time, approximated by `pattern`, matches files that
+    /// are not uploaded.
     fn warn_of_unknown(&self, pattern: &str, row: &Row) {
         let mut paths = self.files.listings.matches(pattern);
         let inputs = (self.declared.inputs)();
@@ -289,8 +294,8 @@ impl Search<'_, '_> {
             return;
         }
         let found = self.found.iter().map(|file| &file.path);
-        let sent: SentFiles = found.chain(&row.values).collect();
-        paths.retain(|path| !sent.covers(path) && !(self.declared.outputs)().covers(path));
+        let uploads: SentFiles = found.chain(&row.values).collect();
+        paths.retain(|path| !uploads.covers(path) && !(self.declared.outputs)().covers(path));
         if let Some(path) = paths.first() {
             let syntax = self.files.syntax;
             self.files.warn(format!(
@@ -302,7 +307,8 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Warns of a word that GNU parallel would give to a shell, and that matches files of this host.
+    /// Warns about a glob that matches local files but is not expanded, because the command runs
+    /// without a shell. GNU parallel would expand it.
     fn warn_of_plain_wildcard(&self, word: &str) {
         // In `a.*` and `[0-9]*`, the star belongs to a regular expression.
         let is_wildcard = word.contains('*') && !word.contains(".*") && !word.contains("]*");
@@ -320,7 +326,8 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Warns of a word that stands for all files. `subject` is the word with its verb.
+    /// Warns that `*` or `.` covers only the uploaded files. `subject` is the start of the message,
+    /// such as "* matches".
     fn warn_of_all_files(&self, subject: &str) {
         let mut paths = self.files.listings.matches("*");
         paths.retain(|path| !(self.declared.outputs)().has_name(path));
@@ -344,23 +351,23 @@ impl Search<'_, '_> {
 /// comma-separated list.
 pub(crate) fn parts_of(word: &str) -> impl Iterator<Item = &str> {
     let equals = word.match_indices('=').take(2);
-    let values = equals.map(|(at, _)| &word[at + 1..]);
+    let values = equals.map(|(index, _)| &word[index + 1..]);
     let last = word.split_once('=').map_or(word, |(_, value)| value);
     // Commas in a script or a sentence do not make a list.
     let is_list = last.contains(',') && !last.contains(", ") && !last.contains('\n');
     values.chain(last.split(',').filter(move |_| is_list))
 }
 
-/// Whether a program that reads whole directories gets `.` as one of its first arguments.
+/// Returns whether the command passes `.` to a program that scans directories, such as `find`.
 fn searches_here(command: &CommandPattern, words: &[CommandWord]) -> bool {
     let first = command.first_word();
     let texts = words.iter().map(|word| word.text.as_str());
     let texts = Vec::from_iter([first.as_str()].into_iter().chain(texts));
-    (0..texts.len()).any(|at| {
-        let mut arguments = texts[at + 1..].iter().take(4);
+    (0..texts.len()).any(|index| {
+        let mut arguments = texts[index + 1..].iter().take(4);
         let is_recursive =
             |argument: &&str| argument.starts_with('-') && argument.contains(['r', 'R']);
-        let reads_directories = match texts[at] {
+        let reads_directories = match texts[index] {
             "find" | "ls" | "du" | "tree" | "rg" => true,
             "grep" => arguments.clone().any(is_recursive),
             _ => false,
@@ -376,5 +383,5 @@ fn is_bare_star(pattern: &str) -> bool {
     )
 }
 
-/// The most warnings for one command.
+/// Maximum number of warnings per command.
 const WARNINGS_MAX: usize = 10;

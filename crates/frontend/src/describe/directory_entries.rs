@@ -8,13 +8,13 @@ use muster_proto::os_text;
 use crate::describe::sandbox_path::local_path;
 
 /// Lists a directory recursively, each directory before its contents. Does not follow symbolic
-/// links, and skips paths that are not `wanted`.
+/// links, and skips paths for which `should_include` returns false.
 pub fn entries_below(
     directory: &str,
-    mut wanted: impl FnMut(&str) -> bool,
+    mut should_include: impl FnMut(&str) -> bool,
 ) -> Vec<(String, Metadata)> {
-    let (mut entries, mut open) = (Vec::new(), vec![directory.to_owned()]);
-    while let Some(directory) = open.pop() {
+    let (mut entries, mut pending) = (Vec::new(), vec![directory.to_owned()]);
+    while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(local_path(&directory))
             .into_iter()
             .flatten()
@@ -24,9 +24,9 @@ pub fn entries_below(
                 "{directory}/{}",
                 os_text::encode(entry.file_name().as_bytes())
             );
-            if let Some(found) = entry.metadata().ok().filter(|_| wanted(&path)) {
-                open.extend(found.is_dir().then(|| path.clone()));
-                entries.push((path, found));
+            if let Some(metadata) = entry.metadata().ok().filter(|_| should_include(&path)) {
+                pending.extend(metadata.is_dir().then(|| path.clone()));
+                entries.push((path, metadata));
             }
         }
     }

@@ -1,10 +1,13 @@
-//! An ensemble: many tasks from one command line, as the options of `run` and `submit` describe
-//! them.
+//! An ensemble: the tasks that one `muster run` or `muster submit` command line expands to.
 //!
-//! Tasks are computed in parts, so that an ensemble of any size needs little memory. Their input
-//! files are hashed on the way. An argument or word of the command that names an existing file
-//! makes it an input, so that the command finds the file in its sandbox; `command_files` and
-//! `sandbox_name` have the rules.
+//! Each *row* of arguments becomes a task, and the *template* holds what all tasks share. A task
+//! has a fixed row *number*, counted from 1, and a *position*, counted from 0, which changes with
+//! selection and shuffling. Tasks are built in batches, so an ensemble of any size needs little
+//! memory.
+//!
+//! A task runs in a *sandbox*, a fresh directory with copies of its inputs, or else *in place*, in
+//! the user's own directory. An argument that names an existing file makes that file an input;
+//! `command_files` and `sandbox_name` have the rules.
 
 mod argument_names;
 mod argument_sources;
@@ -84,28 +87,28 @@ use sandbox_files::SandboxFiles;
 #[derive(Debug)]
 pub struct Ensemble {
     sources: ArgumentSources,
-    /// The words of the command, with files by their names in the sandbox.
+    /// The command's words, with file paths replaced by their sandbox names.
     command: Vec<String>,
     command_pattern: CommandPattern,
-    /// The files that the command names for all tasks.
+    /// The files that the command names and that all tasks share.
     command_files: Vec<NamedFile>,
     files: CommandFiles,
-    /// The outputs of all tasks, once they are needed.
+    /// The outputs of all tasks, computed lazily.
     declared_outputs: OnceLock<DeclaredOutputs>,
-    /// The warnings that the user has not seen.
+    /// Warnings that have not been shown yet.
     warnings: Mutex<Vec<String>>,
-    /// The inputs of the template, once they are known.
+    /// The template's inputs, set when the template is built.
     shared_inputs: Mutex<Vec<InputFile>>,
-    /// The digests of the inputs at sites, once they are known.
+    /// The digests of the inputs in site storage that have been looked up so far.
     site_inputs: Mutex<std::collections::BTreeMap<String, muster_proto::Digest>>,
-    /// The inputs that bypass the stores, if the workers belong to this command.
+    /// Inputs that are staged directly for this command's local workers instead of being uploaded.
     direct_inputs: Option<Mutex<DirectInputs>>,
     inputs: Vec<InputOption>,
     excluded_paths: Arc<ExcludedPaths>,
-    /// The inputs that are declared for tasks in place. They are compared, and not sent.
+    /// The declared inputs of in-place tasks. They are only checked for changes, never uploaded.
     inputs_in_place: Vec<InputOption>,
     outputs: Vec<OutputOption>,
-    /// The name and the place of each `--output-to`.
+    /// The output name and destination path of each `--output-to`.
     destinations: Vec<[PlaceholderText; 2]>,
     /// The template, without its command and its files.
     settings: Template,
@@ -120,13 +123,15 @@ pub struct Ensemble {
     steps: step_overlays::StepGraph,
     skipped_predecessors: TaskSet,
     map: Option<Arc<MapSpec>>,
-    /// The working directory and what earlier runs have delivered, if the tasks have checkpoints.
+    /// The working directory and the files that earlier runs downloaded. Set only if the tasks use
+    /// checkpoints.
     deliveries: Option<(PathBuf, Deliveries)>,
-    /// The directory of each task, if they differ, with the working directory and its signer.
+    /// The output directory pattern, the working directory, and the key that signs them. Set only
+    /// if the output directory differs per task.
     own_output_dirs: Option<(PlaceholderText, PathBuf, Signer)>,
 }
 
-/// Tasks, split by whether their files could be read. Each task has its row, counted from 0.
+/// Tasks, split by whether their files could be read. Each is paired with its position.
 #[derive(Debug, Default)]
 pub struct ReadableTasks {
     pub tasks: Vec<(u64, TaskBody)>,
@@ -156,10 +161,10 @@ pub struct Prepared<T> {
 }
 
 impl Ensemble {
-    /// Creates the ensemble that `spec` describes. Reads the files of arguments that it names.
+    /// Creates the ensemble that `spec` describes, reading any argument files.
     ///
     /// # Errors
-    /// Fails if the description is invalid, or a file of arguments cannot be read.
+    /// Fails if `spec` is invalid, or an argument file cannot be read.
     pub fn new(spec: &EnsembleSpec) -> Result<Ensemble, EnsembleError> {
         check_excluded(&spec.settings.excluded)?;
         let (words, sources, mut warnings) = parse_arguments(spec)?;
@@ -219,9 +224,9 @@ impl Ensemble {
             .command_pattern
             .check_values(ensemble.surveyed_rows())?;
         ensemble.look_up_arguments();
-        let mut named = ensemble.find_shared_files(&command.given);
-        named.retain(|file| command.unsent_program.as_ref() != Some(&file.path));
-        ensemble.command_files.extend(named);
+        let mut named_files = ensemble.find_shared_files(&command.given);
+        named_files.retain(|file| command.unsent_program.as_ref() != Some(&file.path));
+        ensemble.command_files.extend(named_files);
         Ok(ensemble)
     }
 
@@ -241,8 +246,8 @@ impl Ensemble {
     }
 
     /// Leaves out the tasks at these positions, counted from 0. The other tasks keep their numbers.
-    pub fn skip(&mut self, places: BTreeSet<u64>) {
-        self.sources.skip(places, Vec::new());
+    pub fn skip(&mut self, positions: BTreeSet<u64>) {
+        self.sources.skip(positions, Vec::new());
     }
 
     /// Returns the category of the ensemble's tasks.
@@ -255,12 +260,12 @@ impl Ensemble {
         self.sources.place_of(number)
     }
 
-    /// Moves the tasks at these positions, counted from 0, to the end. A master already has them,
-    /// so they are not submitted. Returns the new position of the first moved task.
-    pub fn mark_submitted(&mut self, places: &[u64]) -> u64 {
+    /// Marks the tasks at these positions as already submitted, and moves them to the end. Returns
+    /// the new position of the first of them.
+    pub fn mark_submitted(&mut self, positions: &[u64]) -> u64 {
         self.sources
-            .skip(places.iter().copied().collect(), places.to_vec());
-        self.submitted_count = places.len() as u64;
+            .skip(positions.iter().copied().collect(), positions.to_vec());
+        self.submitted_count = positions.len() as u64;
         self.unsubmitted_count()
     }
 
@@ -274,31 +279,31 @@ impl Ensemble {
         self.sources.shuffle();
     }
 
-    /// Returns whether tasks are told the slot in which they run.
+    /// Returns whether the command or a variable uses `{%}`, the worker's slot number.
     pub fn has_slot(&self) -> bool {
         let variables = self.own_environment.iter();
         self.command_pattern.has_slot() || variables.clone().any(|(_, value)| value.has_slot())
     }
 
-    /// Returns the row number of the task at position `at`, counted from 0. Selection and shuffling
-    /// do not change row numbers.
-    pub fn number_of(&self, at: u64) -> u64 {
-        self.sources.row(at).map_or(at + 1, |row| row.number)
+    /// Returns the row number of the task at `position`. Selection and shuffling do not change row
+    /// numbers.
+    pub fn number_of(&self, position: u64) -> u64 {
+        self.sources.row(position).map_or(position + 1, |row| row.number)
     }
 
-    /// Returns the arguments of the task at `at`, counted from 0.
-    pub fn arguments_of(&self, at: u64) -> Vec<String> {
-        self.sources.row(at).map_or_else(Vec::new, |row| row.values)
+    /// Returns the arguments of the task at `position`, counted from 0.
+    pub fn arguments_of(&self, position: u64) -> Vec<String> {
+        self.sources.row(position).map_or_else(Vec::new, |row| row.values)
     }
 
-    /// Returns the arguments of the task at `at`, counted from 0, each with its column's name or else its position.
-    pub fn named_arguments_of(&self, at: u64) -> Vec<(String, String)> {
-        let values = self.arguments_of(at).into_iter().enumerate();
-        let name = |at: usize| match self.sources.name_of(at) {
+    /// Returns the arguments of the task at `position`, each labelled with its column's name or number.
+    pub fn named_arguments_of(&self, position: u64) -> Vec<(String, String)> {
+        let values = self.arguments_of(position).into_iter().enumerate();
+        let name = |position: usize| match self.sources.name_of(position) {
             Some(name) => name.to_owned(),
-            None => (at + 1).to_string(),
+            None => (position + 1).to_string(),
         };
-        values.map(|(at, value)| (name(at), value)).collect()
+        values.map(|(position, value)| (name(position), value)).collect()
     }
 
     pub fn task_count(&self) -> u64 {
@@ -335,12 +340,13 @@ impl Ensemble {
         self.settings.running_max.is_some() || self.settings.start_interval.is_some()
     }
 
-    /// Returns the resources of each task, unless rows have their own; see [`Ensemble::request_of`].
+    /// Returns the default resources of a task. Rows may override them; see
+    /// [`Ensemble::request_of`].
     pub fn resources(&self) -> &Resources {
         &self.settings.resources
     }
 
-    /// Parses a text whose placeholders each task fills with its arguments.
+    /// Parses the placeholders in `text` against this ensemble's argument sources.
     pub fn parse_placeholders(&self, text: &str) -> PlaceholderText {
         PlaceholderText::new(text, &self.sources)
     }
@@ -354,9 +360,9 @@ impl Ensemble {
         if self.task_count() <= 1 || self.map.is_some() || self.settings.in_place.is_some() {
             return Ok(());
         }
-        let returned = self.outputs.iter();
-        let returned = returned.filter(|output| output.location == OutputLocation::Master);
-        for output in returned
+        let downloaded_outputs = self.outputs.iter();
+        let downloaded_outputs = downloaded_outputs.filter(|output| output.location == OutputLocation::Master);
+        for output in downloaded_outputs
             .filter(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success))
         {
             let name_of = |row: &Row, dir: String| {
@@ -364,40 +370,40 @@ impl Ensemble {
                 let is_file = !is_pattern(&name) && !self.is_directory(&name, row, &dir);
                 is_file.then_some((dir, name))
             };
-            let shared = |number, name: &str| EnsembleError::SharedOutput {
+            let conflict_error = |number, name: &str| EnsembleError::SharedOutput {
                 number,
                 name: os_text::display(name).into_owned(),
             };
             if !output.name.has_placeholders() && !output_dir.has_placeholders() {
                 match name_of(&Row::empty(), self.fill(output_dir, 0)) {
-                    Some((_, name)) => return Err(shared(0, &name)),
+                    Some((_, name)) => return Err(conflict_error(0, &name)),
                     None => continue,
                 }
             }
             let mut seen = HashSet::new();
-            for at in 0..self.task_count().min(CHECKED_ROWS_MAX) {
-                let Some(row) = self.sandbox_row(at) else {
+            for position in 0..self.task_count().min(CHECKED_ROWS_MAX) {
+                let Some(row) = self.sandbox_row(position) else {
                     break;
                 };
-                if let Some(place) = name_of(&row, self.fill(output_dir, at))
-                    && !seen.insert(blake3::hash(format!("{}/{}", place.0, place.1).as_bytes()))
+                if let Some(dir_and_name) = name_of(&row, self.fill(output_dir, position))
+                    && !seen.insert(blake3::hash(format!("{}/{}", dir_and_name.0, dir_and_name.1).as_bytes()))
                 {
-                    return Err(shared(row.number, &place.1));
+                    return Err(conflict_error(row.number, &dir_and_name.1));
                 }
             }
         }
         Ok(())
     }
 
-    /// Returns whether an output is known to be a directory, in which tasks may write files of their own: it ends in a slash, is
-    /// one here, or the command writes into it.
+    /// Returns whether an output is known to be a directory, which several tasks may share. That is
+    /// the case if it ends in a slash, is a local directory, or the command names a path inside it.
     fn is_directory(&self, name: &str, row: &Row, output_dir: &str) -> bool {
-        let here = local_path(output_dir).join(local_path(name));
-        let inside = format!("{}/", name.trim_end_matches('/'));
+        let local_dir = local_path(output_dir).join(local_path(name));
+        let dir_prefix = format!("{}/", name.trim_end_matches('/'));
         let command = self.command_pattern.fill(row);
         name.ends_with('/')
-            || command.iter().any(|word| word.contains(&inside))
-            || self.files.entries().is_directory(&here)
+            || command.iter().any(|word| word.contains(&dir_prefix))
+            || self.files.entries().is_directory(&local_dir)
     }
 
     /// Rejects outputs that cannot be written because another entry is in the way or the directory
@@ -407,13 +413,13 @@ impl Ensemble {
     /// Returns an error that names the first path that cannot be written.
     pub fn check_places(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
         let mut seen = HashSet::new();
-        let returned = self.outputs.iter();
-        let returned = returned.filter(|output| output.location == OutputLocation::Master);
-        for output in returned.filter(|_| self.settings.in_place.is_none()) {
-            for (at, row) in
-                (0..PLACES_CHECKED_MAX).map_while(|at| Some((at, self.sandbox_row(at)?)))
+        let downloaded_outputs = self.outputs.iter();
+        let downloaded_outputs = downloaded_outputs.filter(|output| output.location == OutputLocation::Master);
+        for output in downloaded_outputs.filter(|_| self.settings.in_place.is_none()) {
+            for (position, row) in
+                (0..PLACES_CHECKED_MAX).map_while(|position| Some((position, self.sandbox_row(position)?)))
             {
-                let path = local_path(&self.fill(output_dir, at))
+                let path = local_path(&self.fill(output_dir, position))
                     .join(local_path(&output.name.fill(&row)));
                 if let Some(dir) = path.parent()
                     && seen.insert(dir.to_owned())
@@ -443,18 +449,19 @@ impl Ensemble {
         for NamedFile { path, name } in &self.command_files {
             sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
-        let passed = self.shared_passed_files()?;
+        let predecessor_files = self.shared_passed_files()?;
         for input in self
             .inputs
             .iter()
-            .filter(|input| !input.has_placeholders() && !input.is_only_passed(&row, &passed))
+            .filter(|input| !input.has_placeholders() && !input.is_only_passed(&row, &predecessor_files))
         {
             sandbox_files.add_explicit(|files| input.add_to(files, input_files, &row, &row))?;
         }
         self.note_site_inputs(input_files);
         let outputs = self.output_files(&row, Placeholders::Without)?;
         self.add_output_directories(&mut sandbox_files, input_files, &outputs)?;
-        // Tasks with arguments have their own command lines. This one is shown when the journal is inspected.
+        // If there are arguments, each task carries its own command line, and the template's is
+        // used only for displaying the journal.
         let words = if self.sources.is_empty() {
             self.command_pattern.fill(&row)
         } else {
@@ -464,7 +471,7 @@ impl Ensemble {
         let argv = argv.map_err(|source| EnsembleError::Argv { number: 0, source })?;
         let software = sandbox_files.software.take();
 
-        let inputs = self.local_inputs(sandbox_files, &passed, input_files)?;
+        let inputs = self.local_inputs(sandbox_files, &predecessor_files, input_files)?;
         let shared = self.shared_inputs.lock();
         shared
             .unwrap_or_else(PoisonError::into_inner)
@@ -489,7 +496,7 @@ impl Ensemble {
         range: Range<u64>,
     ) -> Result<Prepared<Vec<TaskBody>>, EnsembleError> {
         let mut tasks = Vec::new();
-        for row in range.filter_map(|at| self.sources.row(at)) {
+        for row in range.filter_map(|position| self.sources.row(position)) {
             tasks.push(self.task(input_files, &row)?);
         }
         Ok(Prepared::new(tasks, input_files))
@@ -506,13 +513,13 @@ impl Ensemble {
         range: Range<u64>,
     ) -> Result<Prepared<ReadableTasks>, EnsembleError> {
         let mut tasks = ReadableTasks::default();
-        for at in range {
-            let Some(row) = self.sources.row(at) else {
+        for position in range {
+            let Some(row) = self.sources.row(position) else {
                 break;
             };
             match self.task(input_files, &row) {
-                Ok(task) => tasks.tasks.push((at, task)),
-                Err(error @ EnsembleError::File { .. }) => tasks.unreadable.push((at, error)),
+                Ok(task) => tasks.tasks.push((position, task)),
+                Err(error @ EnsembleError::File { .. }) => tasks.unreadable.push((position, error)),
                 Err(error) => return Err(error),
             }
         }
@@ -521,17 +528,17 @@ impl Ensemble {
 
     fn task(&self, input_files: &mut InputFiles, row: &Row) -> Result<TaskBody, EnsembleError> {
         let mut sandbox_files = SandboxFiles::new(row.number, &self.excluded_paths);
-        let (sandbox_row, mut named) = name_arguments(row, self.files.entries())?;
-        named.extend(self.find_own_files(row, &sandbox_row));
-        for NamedFile { path, name } in &named {
+        let (sandbox_row, mut named_files) = name_arguments(row, self.files.entries())?;
+        named_files.extend(self.find_own_files(row, &sandbox_row));
+        for NamedFile { path, name } in &named_files {
             sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
-        let mut passed = self.own_passed_files(row, &sandbox_row)?;
-        passed.extend(self.directory_updates(row, &passed)?);
+        let mut predecessor_files = self.own_passed_files(row, &sandbox_row)?;
+        predecessor_files.extend(self.directory_updates(row, &predecessor_files)?);
         for input in self
             .inputs
             .iter()
-            .filter(|input| input.has_placeholders() && !input.is_only_passed(row, &passed))
+            .filter(|input| input.has_placeholders() && !input.is_only_passed(row, &predecessor_files))
         {
             sandbox_files
                 .add_explicit(|files| input.add_to(files, input_files, row, &sandbox_row))?;
@@ -546,7 +553,8 @@ impl Ensemble {
                 .check_values(std::iter::once(&sandbox_row).cloned())?;
             let mut words = self.command_pattern.fill(&sandbox_row);
             if !self.own_environment.is_empty() {
-                // `env` would mistake a program name that contains `=` for an assignment.
+                // Start the program through `sh` if its name contains `=`, which `env` would take
+                // for an assignment.
                 if words[0].contains('=') {
                     words.splice(0..0, ["sh", "-c", r#"exec "$0" "$@""#].map(str::to_owned));
                 }
@@ -563,8 +571,9 @@ impl Ensemble {
         let software = sandbox_files.software.take();
 
         let direct_inputs = self.take_direct_inputs(&mut sandbox_files);
-        let mut inputs = self.local_inputs(sandbox_files, &passed, input_files)?;
-        // An argument may be a file that all tasks have.
+        let mut inputs = self.local_inputs(sandbox_files, &predecessor_files, input_files)?;
+        // Drop inputs that the template already provides, because an argument may name a shared
+        // file.
         let shared = self
             .shared_inputs
             .lock()
@@ -575,7 +584,7 @@ impl Ensemble {
             argv,
             inputs: inputs.into(),
             outputs: outputs.into(),
-            dependencies: self.dependencies_of(row.number).chain(passed).collect(),
+            dependencies: self.dependencies_of(row.number).chain(predecessor_files).collect(),
             software,
             output_dir: self.output_dir_of(row, &sandbox_row),
             progress: None,
@@ -601,16 +610,16 @@ impl Ensemble {
         Ok(())
     }
 
-    /// Returns the command line of the task at `at`, counted from 0; empty past the end.
-    pub fn command_of(&self, at: u64) -> Vec<String> {
-        let row = self.sandbox_row(at);
+    /// Returns the command line of the task at `position`, counted from 0; empty past the end.
+    pub fn command_of(&self, position: u64) -> Vec<String> {
+        let row = self.sandbox_row(position);
         row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))
     }
 
     /// Returns a task's command line for display. A command for the default shell is prefixed with
     /// `bash -c`.
-    pub fn shown_command_of(&self, at: u64) -> Vec<String> {
-        let mut words = self.command_of(at);
+    pub fn shown_command_of(&self, position: u64) -> Vec<String> {
+        let mut words = self.command_of(position);
         if let Some(shell) = words.first_mut().filter(|_| self.prefers_bash()) {
             "bash".clone_into(shell);
         }
@@ -619,18 +628,17 @@ impl Ensemble {
 
     /// Returns a task's command line with the arguments as the user gave them, instead of their
     /// sandbox names.
-    pub fn given_command_of(&self, at: u64) -> Vec<String> {
-        let row = self.sources.row(at);
+    pub fn given_command_of(&self, position: u64) -> Vec<String> {
+        let row = self.sources.row(position);
         row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))
     }
 
-    /// Fills a path on this host, from [`Ensemble::parse_placeholders`], for the task at `at`,
-    /// counted from 0.
-    pub fn fill(&self, text: &PlaceholderText, at: u64) -> String {
+    /// Expands a local path, parsed with [`Ensemble::parse_placeholders`], for the task at `position`.
+    pub fn fill(&self, text: &PlaceholderText, position: u64) -> String {
         if !text.has_placeholders() {
             return text.fill(&Row::empty());
         }
-        let rows = self.sources.row(at).zip(self.sandbox_row(at));
+        let rows = self.sources.row(position).zip(self.sandbox_row(position));
         rows.map_or_else(String::new, |(row, sandbox_row)| {
             self.fill_path(text, &row, &sandbox_row)
         })
@@ -638,36 +646,36 @@ impl Ensemble {
 
     fn fill_path(&self, text: &PlaceholderText, row: &Row, sandbox_row: &Row) -> String {
         match self.map {
-            // Python fills paths with the values as they were given.
+            // Python's `map` uses the original values in paths, not their sandbox names.
             Some(_) => text.fill(row),
             None => text.fill_local(row, sandbox_row),
         }
     }
 
-    /// Returns the names and patterns of the outputs that the task at `at`, counted from 0, leaves at
-    /// `location` if it succeeds.
-    pub fn results_of(&self, at: u64, location: OutputLocation) -> Vec<String> {
+    /// Returns the names and patterns of the outputs that the task at `position` stores at `location` if
+    /// it succeeds.
+    pub fn results_of(&self, position: u64, location: OutputLocation) -> Vec<String> {
         let outputs = self
             .outputs
             .iter()
             .filter(|output| output.location == location);
         let outputs = outputs
             .filter(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success));
-        let row = || self.sandbox_row(at).unwrap_or_else(Row::empty);
+        let row = || self.sandbox_row(position).unwrap_or_else(Row::empty);
         outputs
             .map(|output| output.name.fill_with(&row(), escape_pattern))
             .collect()
     }
 
-    /// Returns the name or pattern that an output option has for the task at `at`, counted from 0.
-    pub fn fill_output(&self, name: &str, at: u64) -> String {
-        let row = self.sandbox_row(at).unwrap_or_else(Row::empty);
+    /// Expands an output name or pattern for the task at `position`.
+    pub fn fill_output(&self, name: &str, position: u64) -> String {
+        let row = self.sandbox_row(position).unwrap_or_else(Row::empty);
         self.parse_placeholders(name)
             .fill_with(&row, escape_pattern)
     }
 
-    fn sandbox_row(&self, at: u64) -> Option<Row> {
-        let row = self.sources.row(at)?;
+    fn sandbox_row(&self, position: u64) -> Option<Row> {
+        let row = self.sources.row(position)?;
         Some(name_arguments(&row, self.files.entries()).map_or(row, |(row, _)| row))
     }
 
@@ -689,16 +697,17 @@ impl Ensemble {
 impl OutputOption {
     fn to_output_file(&self, row: &Row, in_place: bool) -> Result<OutputFile, EnsembleError> {
         let text = self.name.fill_with(row, escape_pattern);
-        // A pattern may match nothing, and a failed task may not have written everything.
+        // Some outputs are optional, because a pattern may match nothing and a failed task may not
+        // have written every file.
         let need = match self.when {
             _ if is_pattern(&text) && !in_place => declared_need(&text),
             ReturnWhen::Failure | ReturnWhen::Checkpoint => OutputNeed::Optional,
             ReturnWhen::Always | ReturnWhen::Success if is_pattern(&text) => OutputNeed::Optional,
             ReturnWhen::Always | ReturnWhen::Success => self.need,
         };
-        let outside = relative_name(&text).filter(|_| in_place);
+        let in_place_name = relative_name(&text).filter(|_| in_place);
         Ok(OutputFile {
-            name: outside.map_or_else(|| parse_name(&text), Ok)?,
+            name: in_place_name.map_or_else(|| parse_name(&text), Ok)?,
             need,
             when: self.when,
             location: self.location,
@@ -712,31 +721,31 @@ fn escape_pattern(value: &str) -> String {
     os_text::encode_except(&os_text::decode(value), is_special).into_owned()
 }
 
-/// Checks that files can be written to a directory, which may have to be made.
+/// Checks that `dir`, or else its nearest existing ancestor, is a writable directory.
 fn check_directory(dir: &Path) -> Result<(), EnsembleError> {
     let existing = dir.ancestors().find(|path| path.symlink_metadata().is_ok());
     let existing = existing.unwrap_or(Path::new("."));
-    let found = if existing.as_os_str().is_empty() {
+    let nearest_dir = if existing.as_os_str().is_empty() {
         Path::new(".")
     } else {
         existing
     };
     let access = Access::WRITE_OK | Access::EXEC_OK;
-    let error = match found.metadata() {
+    let error = match nearest_dir.metadata() {
         Ok(metadata) if !metadata.is_dir() => Some(std::io::ErrorKind::NotADirectory.into()),
-        Ok(_) => rustix::fs::access(found, access).err().map(Into::into),
+        Ok(_) => rustix::fs::access(nearest_dir, access).err().map(Into::into),
         Err(error) => Some(error),
     };
-    let failed = |source| EnsembleError::Place {
-        path: found.to_owned(),
+    let to_error = |source| EnsembleError::Place {
+        path: nearest_dir.to_owned(),
         source,
     };
-    error.map_or(Ok(()), |source| Err(failed(source)))
+    error.map_or(Ok(()), |source| Err(to_error(source)))
 }
 
-/// The most tasks whose output directories are checked before submission.
+/// Maximum number of tasks whose output directories are checked before submission.
 const PLACES_CHECKED_MAX: u64 = 1_000;
-/// The most tasks that are checked for conflicting outputs before submission. Conflicting outputs
+/// Maximum number of tasks checked for conflicting outputs before submission. Conflicting outputs
 /// of later tasks are renamed when they are downloaded.
 const CHECKED_ROWS_MAX: u64 = 100_000;
 

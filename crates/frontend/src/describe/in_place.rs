@@ -1,8 +1,8 @@
-//! Prepares the user's directory for in-place tasks, with a marker by which workers recognise it.
+//! Prepares for `--in-place` tasks, which run in the user's directory instead of a sandbox.
 //!
-//! A worker may run on another host, or see another directory under the same path. The marker is a
-//! directory on the same file system that only the user can read and that tasks do not see. Workers
-//! record their running tasks in the marker.
+//! A worker on another host may see a different directory under the same path, so it looks for a
+//! *marker* first. The marker is a private directory on the same file system, outside the user's
+//! directory. Workers also record their running tasks in it.
 
 use std::env;
 use std::fs::{self, DirBuilder};
@@ -16,14 +16,14 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::records::dirs;
 
-/// A marker of the current directory.
+/// The marker for the current directory.
 #[derive(Debug)]
 pub struct DirectoryMarker {
     path: PathBuf,
     lifetime: MarkerLifetime,
 }
 
-/// The time that workers need a marker.
+/// How long a marker is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkerLifetime {
     /// The marker is removed when the command exits.
@@ -33,13 +33,14 @@ pub enum MarkerLifetime {
 }
 
 impl DirectoryMarker {
-    /// Creates a marker of the current directory. Returns it with the description of the directory.
+    /// Creates a marker for the current directory. Also returns the `InPlace` settings that tasks
+    /// carry.
     ///
     /// # Errors
     /// Fails if no directory on the same file system can hold the marker.
     pub fn create(lifetime: MarkerLifetime) -> io::Result<(DirectoryMarker, InPlace)> {
         let directory = env::current_dir()?;
-        let found = fs::metadata(&directory)?;
+        let metadata = fs::metadata(&directory)?;
         let hash = blake3::hash(directory.as_os_str().as_encoded_bytes()).to_hex();
         let name = match lifetime {
             MarkerLifetime::Queue => hash[..16].to_owned(),
@@ -48,26 +49,26 @@ impl DirectoryMarker {
         let state = dirs::state().ok().map(|state| state.join("in-place"));
         // If the state directory is on another disk, use a hidden directory in an ancestor of the
         // user's directory.
-        let above = directory.ancestors().skip(1);
-        let above = above.map(|above| above.join(".muster-in-place"));
-        let mut error = io::Error::from(io::ErrorKind::NotFound);
-        for base in state.into_iter().chain(above) {
-            match create_private(&base, &name, found.dev()) {
+        let ancestor = directory.ancestors().skip(1);
+        let ancestor = ancestor.map(|ancestor| ancestor.join(".muster-in-place"));
+        let mut last_error = io::Error::from(io::ErrorKind::NotFound);
+        for base in state.into_iter().chain(ancestor) {
+            match create_private(&base, &name, metadata.dev()) {
                 Ok(path) => {
-                    let place = describe(&directory, found.ino(), &path);
-                    return Ok((DirectoryMarker { path, lifetime }, place));
+                    let in_place = describe(&directory, metadata.ino(), &path);
+                    return Ok((DirectoryMarker { path, lifetime }, in_place));
                 }
-                Err(failed) => error = failed,
+                Err(error) => last_error = error,
             }
         }
-        Err(error)
+        Err(last_error)
     }
 }
 
 impl Drop for DirectoryMarker {
     fn drop(&mut self) {
         if self.lifetime == MarkerLifetime::Command {
-            // Killed workers leave the files of their runs.
+            // Remove recursively, because killed workers leave their records in the marker.
             let _removed = fs::remove_dir_all(&self.path);
             let _removed = self.path.parent().map(fs::remove_dir);
         }
@@ -76,7 +77,7 @@ impl Drop for DirectoryMarker {
 
 fn create_private(base: &Path, name: &str, device: u64) -> io::Result<PathBuf> {
     let parent = base.ancestors().find(|path| path.is_dir());
-    let is_same_disk = |path: &Path| fs::metadata(path).is_ok_and(|found| found.dev() == device);
+    let is_same_disk = |path: &Path| fs::metadata(path).is_ok_and(|metadata| metadata.dev() == device);
     if !parent.is_some_and(is_same_disk) {
         return Err(io::ErrorKind::CrossesDevices.into());
     }
@@ -91,8 +92,8 @@ fn create_private(base: &Path, name: &str, device: u64) -> io::Result<PathBuf> {
 fn describe(directory: &Path, inode: u64, marker: &Path) -> InPlace {
     let text = |path: &Path| os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned();
     let limits = RESOURCES.into_iter().map(|(resource, number)| {
-        let found = getrlimit(resource);
-        let (soft, hard) = (found.current, found.maximum);
+        let limit = getrlimit(resource);
+        let (soft, hard) = (limit.current, limit.maximum);
         (number, soft.unwrap_or(u64::MAX), hard.unwrap_or(u64::MAX))
     });
     InPlace {
@@ -108,11 +109,11 @@ fn describe(directory: &Path, inode: u64, marker: &Path) -> InPlace {
 pub(crate) fn umask() -> u16 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("Umask:"));
-    let found = line.and_then(|text| u16::from_str_radix(text.trim(), 8).ok());
-    found.unwrap_or(0o022)
+    let mask = line.and_then(|text| u16::from_str_radix(text.trim(), 8).ok());
+    mask.unwrap_or(0o022)
 }
 
-/// The limits that programs inherit, with the kernel's numbers.
+/// The resource limits that tasks inherit, with their Linux `RLIMIT_*` numbers.
 const RESOURCES: [(Resource, u8); 9] = [
     (Resource::Cpu, 0),
     (Resource::Fsize, 1),

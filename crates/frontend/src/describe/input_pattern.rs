@@ -15,43 +15,43 @@ pub fn is_input_pattern(text: &str) -> bool {
     is_pattern(text) && local_path(text).symlink_metadata().is_err()
 }
 
-/// Returns the paths that match a pattern, in order, each with its part below the last directory
-/// without a wildcard.
+/// Returns the sorted matches of a pattern. Each is a full path, paired with the same path relative
+/// to the pattern's last wildcard-free directory.
 ///
 /// # Errors
 /// Fails if the pattern matches no path or too many paths, or a directory cannot be read.
 pub fn matching_paths(text: &str) -> io::Result<Vec<(String, String)>> {
     let root = if text.starts_with('/') { "/" } else { "" };
     let pattern = PathPattern::new(text.trim_start_matches('/'));
-    let (mut found, mut steps) = (Vec::new(), SEARCH_STEPS_MAX);
+    let (mut matches, mut steps_left) = (Vec::new(), SEARCH_STEPS_MAX);
     let visit = |path: Vec<u8>| {
-        found.push(os_text::encode(&path).into_owned());
-        if found.len() as u64 > SANDBOX_FILES_MAX {
+        matches.push(os_text::encode(&path).into_owned());
+        if matches.len() as u64 > SANDBOX_FILES_MAX {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
         }
     };
-    match pattern.search_directory(&Path::new(".").join(root), &mut steps, visit) {
+    match pattern.search_directory(&Path::new(".").join(root), &mut steps_left, visit) {
         Err(SearchError::Io(error)) => return Err(error),
-        Ok(()) if found.is_empty() => {
+        Ok(()) if matches.is_empty() => {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
                 "no file matches this pattern",
             ));
         }
-        Ok(()) if found.len() as u64 <= SANDBOX_FILES_MAX => {}
+        Ok(()) if matches.len() as u64 <= SANDBOX_FILES_MAX => {}
         Ok(()) | Err(SearchError::TooLarge) => {
             return Err(io::Error::other(format!(
                 "more than {SANDBOX_FILES_MAX} files match, or the search is too long"
             )));
         }
     }
-    found.sort();
+    matches.sort();
     let base = pattern.base();
     let slash = if base.is_empty() { "" } else { "/" };
-    Ok(found
+    Ok(matches
         .into_iter()
-        .map(|rest| (format!("{root}{base}{slash}{rest}"), rest))
+        .map(|relative_path| (format!("{root}{base}{slash}{relative_path}"), relative_path))
         .collect())
 }

@@ -1,4 +1,4 @@
-//! Chooses the names of an ensemble's files in the sandbox.
+//! Chooses the names of input files in the sandbox, the directory in which a task runs.
 //!
 //! A relative path keeps its text: `data/a.txt` is `data/a.txt` in the sandbox, and so is
 //! `./data/a.txt`. A file outside the current directory gets its base name, and the command is
@@ -10,7 +10,7 @@ use muster_proto::{RelPath, os_text};
 use crate::describe::ensemble::EnsembleError;
 use crate::describe::sandbox_path::parse_sandbox_path;
 
-/// A file's names in the sandbox, and the word by which the command refers to it.
+/// A file's names in the sandbox, and the argument (`word`) by which the command refers to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SandboxName {
     pub(crate) word: String,
@@ -24,8 +24,8 @@ pub(crate) struct SandboxName {
 impl SandboxName {
     /// Returns the names of the file with this path.
     pub(crate) fn of(path: &str) -> Result<SandboxName, EnsembleError> {
-        let leads_out = path.starts_with('/') || path.split('/').any(|part| part == "..");
-        if !leads_out {
+        let is_outside = path.starts_with('/') || path.split('/').any(|part| part == "..");
+        if !is_outside {
             return Ok(SandboxName {
                 word: path.to_owned(),
                 name: parse_name(path)?,
@@ -46,9 +46,10 @@ impl SandboxName {
         })
     }
 
-    /// Returns the word for the command line. A program gets a slash, or it would be searched in `PATH`.
-    pub(crate) fn to_command_word(&self, program: bool) -> String {
-        if self.is_renamed && program {
+    /// Returns the argument for the command line. A renamed program is prefixed with `./`, so that
+    /// it is not looked up in `PATH`.
+    pub(crate) fn to_command_word(&self, is_program: bool) -> String {
+        if self.is_renamed && is_program {
             format!("./{}", self.word)
         } else {
             self.word.clone()
@@ -61,7 +62,7 @@ pub(crate) fn sandbox_name_of(path: &str) -> Result<RelPath, EnsembleError> {
     Ok(SandboxName::of(path)?.name)
 }
 
-/// Returns the name of a relative path that begins above the working directory, after its `..` are resolved.
+/// Normalises a relative path, and returns it if it leads out of the working directory.
 pub(crate) fn relative_name(path: &str) -> Option<RelPath> {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
@@ -70,9 +71,9 @@ pub(crate) fn relative_name(path: &str) -> Option<RelPath> {
             part => parts.push(part),
         }
     }
-    let is_beside = !path.starts_with('/') && parts.first() == Some(&"..");
+    let is_outside = !path.starts_with('/') && parts.first() == Some(&"..");
     let name = || RelPath::of_bytes(&os_text::decode(&parts.join("/"))).ok();
-    is_beside.then(name).flatten()
+    is_outside.then(name).flatten()
 }
 
 /// Parses a name in the sandbox.

@@ -1,4 +1,5 @@
-//! Parses the names that users give to files in a sandbox. Names use the encoding of [`os_text`].
+//! Parses user-supplied paths in the sandbox, the directory in which a task runs. Paths use the
+//! encoding of [`os_text`].
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -21,20 +22,20 @@ pub fn parse_sandbox_path(text: &str) -> Result<RelPath, InvalidPath> {
     if parts.contains(&"..") {
         return Err(InvalidPath::Component);
     }
-    let plain = parts.join("/");
-    if plain.contains(char::is_control) {
-        RelPath::of_bytes(&os_text::decode(&plain))
+    let normalized = parts.join("/");
+    if normalized.contains(char::is_control) {
+        RelPath::of_bytes(&os_text::decode(&normalized))
     } else {
-        RelPath::new(&plain)
+        RelPath::new(&normalized)
     }
 }
 
-/// Returns the path on this host that a text names.
+/// Decodes `text` into a local path.
 pub fn local_path(text: &str) -> PathBuf {
     OsString::from_vec(os_text::decode(text).into_owned()).into()
 }
 
-/// Splits `OUTPUT[=NAME]` of `--input-from` at its last `=`. Without one, both are the same.
+/// Splits the `OUTPUT[=NAME]` of `--input-from` at the last `=`. `NAME` defaults to `OUTPUT`.
 pub fn split_made_input(text: &str) -> (&str, &str) {
     let (output, name) = text.rsplit_once('=').unwrap_or((text, text));
     (output.trim_end_matches('/'), name.trim_end_matches('/'))

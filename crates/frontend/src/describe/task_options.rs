@@ -1,8 +1,9 @@
-//! The options of tasks. The command line, Rust, Python and C all fill a [`TaskOptions`].
+//! Task options. The command line and the Rust, Python and C libraries all fill in a
+//! [`TaskOptions`].
 //!
-//! A new option takes a field here, a line in `by_name.rs`, an argument of `muster submit`, a method
-//! of Rust's `Task`, a keyword of Python's `Task` and a row in `muster.h`. A test of the
-//! command line fails until all of them exist.
+//! A new option needs a field here, a line in `by_name.rs`, a `muster submit` flag, a method on
+//! Rust's `Task`, a keyword argument of Python's `Task` and a row in `muster.h`. A parity test in
+//! the `muster` crate fails until all of them exist.
 
 mod by_name;
 mod destinations;
@@ -28,14 +29,13 @@ pub use destinations::split_output_to;
 pub use environment::{PassedVariables, select_variables};
 pub use update::parse_update;
 
-/// The options of tasks, named as in `muster submit`. Strings are encoded as described in
-/// [`os_text`].
+/// Task options, named as in `muster submit`. Strings are encoded as described in [`os_text`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct TaskOptions {
     /// Input files and directories, as `PATH[=NAME]`.
     pub input: Vec<String>,
-    /// Patterns of paths that input directories and the output `.` leave out.
+    /// Patterns to exclude from input directories and from `--output .`.
     pub exclude_input: Vec<String>,
     /// Archives that are unpacked in the sandbox, as `PATH[=DIR]`.
     pub unpack: Vec<String>,
@@ -43,7 +43,7 @@ pub struct TaskOptions {
     pub software: Option<String>,
     /// Names of inputs, and the URLs from which they are fetched.
     pub url: Vec<(String, String)>,
-    /// Pieces of files, as `PATH:FIRST-LAST[=NAME]`.
+    /// Byte ranges of files, as `PATH:FIRST-LAST[=NAME]`.
     pub piece: Vec<String>,
     /// Outputs to return.
     pub output: Vec<String>,
@@ -59,38 +59,38 @@ pub struct TaskOptions {
     pub checkpoint: Vec<String>,
     /// The run time after which a task with a checkpoint is stopped, saved and continued.
     pub checkpoint_every: Option<Span>,
-    /// Whether an output that existed before and was not written is accepted.
+    /// Whether to accept an output that already existed and that the task did not write.
     pub allow_unchanged: bool,
     /// Whether the tasks run in the current directory instead of sandboxes.
     pub in_place: bool,
-    /// The directory below which the relative paths of outputs begin.
+    /// The directory into which outputs are downloaded.
     pub output_dir: Option<String>,
-    /// Thousandths of cores; one core by default.
+    /// CPU cores in thousandths; one core by default.
     pub cores_milli: Option<u32>,
-    /// The limit of memory; 0 for none.
+    /// The memory limit; 0 for none.
     pub memory_bytes: u64,
-    /// The limit of disk space; 0 for none.
+    /// The disk space limit; 0 for none.
     pub disk_bytes: u64,
     pub gpus: GpuAmount,
-    /// The counted resources, of the worker or of the project.
+    /// Amounts of named resources, such as licences, that a worker or the project provides.
     pub resource: Counted,
-    /// The way in which the resources of first attempts are chosen.
+    /// How the resources for a task's first attempt are chosen.
     pub allocation: AllocationMode,
-    /// The limit of the run time.
+    /// The wall-clock time limit.
     pub time_limit: Option<Span>,
     /// The time between SIGTERM and SIGKILL.
     pub grace: Option<Span>,
-    /// The number of tasks that may run at once.
+    /// Maximum number of tasks that run at once.
     pub jobs: Option<u32>,
-    /// The least time between the starts of two tasks.
+    /// Minimum time between two task starts.
     pub delay: Option<Span>,
     /// The features that a worker must have.
     pub feature: Vec<String>,
-    /// The time for which workers keep the sandboxes of failed tasks.
+    /// How long workers keep the sandboxes of failed tasks.
     pub keep_failed: Option<Span>,
     /// The priority; greater numbers run first.
     pub priority: i32,
-    /// The number of retries of a failed task.
+    /// How many times a failed task is retried.
     pub retries: u16,
     /// The category; the program's name by default.
     pub category: Option<String>,
@@ -111,17 +111,17 @@ pub struct TaskOptions {
     pub env: Vec<String>,
     /// Whether the tasks get all variables of this process.
     pub env_all: bool,
-    /// The shell of a command line.
+    /// The shell that runs shell commands.
     pub shell: Shell,
 }
 
-/// The reason why options are refused.
+/// The reason why an option is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidOption {
     /// No option has this name.
     #[error("a task has no option {0:?}")]
     Unknown(String),
-    /// The option takes another type of value.
+    /// The value has the wrong type.
     #[error("{name} is {wanted}")]
     Type {
         name: String,
@@ -136,15 +136,15 @@ pub enum InvalidOption {
         /// What a valid value looks like.
         reason: String,
     },
-    /// Two options exclude each other.
+    /// Two options are mutually exclusive.
     #[error("{0} cannot be used with {1}")]
     Conflict(&'static str, &'static str),
-    /// An option has no meaning without another.
+    /// The first option requires the second.
     #[error("{0} needs {1}")]
     Needs(&'static str, &'static str),
 }
 
-/// The owner of the workers that run the tasks.
+/// Which workers run the tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TaskHosts {
     /// Workers started by this command, which inherit its environment.
@@ -168,7 +168,7 @@ type GivenOption = (&'static str, fn(&TaskOptions) -> bool);
 const IN_PLACE: GivenOption = ("in_place", |options| options.in_place);
 const SPECULATE: GivenOption = ("speculate", |options| options.speculate_percent.is_some());
 
-/// Pairs of options that exclude each other.
+/// Pairs of mutually exclusive options.
 const CONFLICTS: [(GivenOption, GivenOption); 11] = [
     (
         IN_PLACE,
@@ -206,13 +206,13 @@ const CONFLICTS: [(GivenOption, GivenOption); 11] = [
 ];
 
 impl TaskOptions {
-    /// Returns the options that `name` excludes, for the parser of the command line.
+    /// Returns the options that conflict with `name`, for the command-line parser.
     pub fn excluded_by(name: &str) -> impl Iterator<Item = &'static str> {
         let pairs = CONFLICTS.into_iter();
         pairs.filter_map(move |((first, _), (second, _))| (first == name).then_some(second))
     }
 
-    /// Refuses options that exclude each other.
+    /// Checks that the options are consistent.
     ///
     /// # Errors
     /// Fails with the first pair of conflicting options.
@@ -232,10 +232,12 @@ impl TaskOptions {
         })
     }
 
-    /// Returns a template with all that the options say, except files. It has no command, and no
-    /// category unless one is given. With `in_place`, tasks run in that directory.
+    /// Builds the template (the settings that tasks share) from these options. The caller adds the
+    /// command, the files and a default category. If `in_place` is set, tasks run in that
+    /// directory.
     pub fn template(&self, hosts: TaskHosts, in_place: Option<InPlace>) -> Template {
-        // A command's own workers are already sized to the job limit, and accept every task.
+        // Drop these constraints for workers started by this command, which are already sized to
+        // the job limit and accept every task.
         let (running_max, features, counted) = match hosts {
             TaskHosts::Own => (None, Vec::new(), Counted::NONE),
             TaskHosts::Others => (self.jobs, self.feature.clone(), self.resource.clone()),
@@ -257,7 +259,8 @@ impl TaskOptions {
             allocation: self.allocation,
             speculation: self.speculate_percent.is_some(),
             keep_failed: self.keep_failed,
-            // Successors may read the storage, so they wait for the outcome.
+            // Writing to site storage counts as a side effect. Dependent tasks may read that
+            // storage, so they must wait for the outcome.
             side_effects: self.side_effects || !self.output_to.is_empty(),
             excluded: self.exclude.clone(),
             excluded_paths: self
@@ -319,7 +322,7 @@ impl TaskOptions {
         }
     }
 
-    /// Whether the tasks get variables of this process.
+    /// Returns whether the tasks inherit any environment variables from this process.
     pub fn reads_environment(&self) -> bool {
         self.in_place || self.env_all || self.env.iter().any(|text| !text.contains('='))
     }
@@ -351,15 +354,15 @@ impl TaskOptions {
 
 /// Makes an absolute pattern inside the current directory relative, to match input paths.
 fn relative_pattern(pattern: &str) -> String {
-    let here = crate::records::run_record::text_of(std::env::current_dir().unwrap_or_default());
+    let current_dir = crate::records::run_record::text_of(std::env::current_dir().unwrap_or_default());
     pattern
-        .strip_prefix(&format!("{here}/"))
+        .strip_prefix(&format!("{current_dir}/"))
         .map_or_else(|| pattern.to_owned(), |rest| format!("./{rest}"))
 }
 
-/// Returns the part of a template that digests and keys cover. The default shell is left out, so
-/// that tasks submitted by an earlier release are still recognised. Excluded hosts, the failure
-/// limit and `time_need` are left out too.
+/// Returns the part of a template that task digests and keys are computed from. Omits
+/// `prefers_bash`, so that tasks submitted by an earlier release are still recognised, and also the
+/// excluded hosts, the failure limit and `time_need`.
 pub fn identity_of(template: &Template) -> Template {
     Template {
         prefers_bash: false,
@@ -370,7 +373,8 @@ pub fn identity_of(template: &Template) -> Template {
     }
 }
 
-/// Returns the category of tasks that run `program`: its base name, within the limits of a name.
+/// Returns the default category: the base name of `program`, without control characters and
+/// truncated to the name limit.
 pub fn default_category(program: &str) -> String {
     let name = os_text::display(program.rsplit('/').next().unwrap_or(program));
     let mut name: String = name.chars().filter(|c| !c.is_control()).collect();

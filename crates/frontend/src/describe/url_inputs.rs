@@ -18,7 +18,7 @@ use muster_transfer::curl::{Curl, is_transient};
 pub struct UrlInputs {
     dir: PathBuf,
     fetched: Mutex<BTreeMap<String, FetchedFile>>,
-    /// Sources that the master has not been told yet.
+    /// The URLs that have not been sent to the master yet.
     source_urls: Mutex<Vec<(FileRef, SourceUrl)>>,
 }
 
@@ -30,11 +30,11 @@ pub struct FetchedFile {
 }
 
 impl UrlInputs {
-    /// Stores files in `dir`. Files that an earlier process left there are removed.
+    /// Creates a cache that stores files in `dir`, removing any that an earlier process left there.
     pub fn new(dir: PathBuf) -> UrlInputs {
-        for left in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            // A file that cannot be removed is overwritten later.
-            drop(fs::remove_file(left.path()));
+        for leftover in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            // Ignore errors, because a leftover file is simply overwritten later.
+            drop(fs::remove_file(leftover.path()));
         }
         UrlInputs {
             dir,
@@ -50,8 +50,8 @@ impl UrlInputs {
     pub fn fetch(&self, url: &str) -> io::Result<FetchedFile> {
         // The lock is held while fetching, so that concurrent callers fetch a URL once.
         let mut fetched = lock(&self.fetched);
-        if let Some(known) = fetched.get(url) {
-            return Ok(known.clone());
+        if let Some(cached) = fetched.get(url) {
+            return Ok(cached.clone());
         }
         let path = self.dir.join(fetched.len().to_string());
         download(url, &path)?;
@@ -60,9 +60,9 @@ impl UrlInputs {
         if let Some(source_url) = SourceUrl::new(url) {
             lock(&self.source_urls).push((file, source_url));
         }
-        let new = FetchedFile { path, file };
-        fetched.insert(url.to_owned(), new.clone());
-        Ok(new)
+        let fetched_file = FetchedFile { path, file };
+        fetched.insert(url.to_owned(), fetched_file.clone());
+        Ok(fetched_file)
     }
 
     /// Returns the URLs of files fetched since the last call, if other sites may use them.
@@ -74,7 +74,8 @@ impl UrlInputs {
 impl Drop for UrlInputs {
     fn drop(&mut self) {
         for fetched in lock(&self.fetched).values() {
-            // A file that stays is removed with its directory, or by the next value that uses it.
+            // Ignore errors. A leftover file is removed with the directory, or by the next
+            // `UrlInputs::new`.
             drop(fs::remove_file(&fetched.path));
         }
     }
@@ -91,12 +92,12 @@ fn download(url: &str, path: &Path) -> io::Result<()> {
             (Err(error), Some(wait)) if is_transient(&error) => {
                 thread::sleep(Duration::from_secs(wait))
             }
-            (ended, _) => return ended,
+            (result, _) => return result,
         }
     }
 }
 
-/// The seconds before each further try of a download.
+/// The delay before each retry of a download, in seconds.
 const RETRY_WAITS_S: [u64; 4] = [1, 2, 4, 8];
 
 /// Returns `text` if it is a URL and not a path.
@@ -107,6 +108,6 @@ pub fn parse_url(text: &str) -> Option<&str> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Entries are added in one step, so the value of a poisoned lock is valid.
+    // Ignore poisoning: entries are added in one step, so the data is always consistent.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

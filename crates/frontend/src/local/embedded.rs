@@ -1,11 +1,12 @@
-//! A federation of child processes: a master, foremen and workers that run as long as one command.
+//! An embedded federation: a master, foremen and workers that run as child processes of one
+//! command.
 //!
-//! `muster run`, `muster demo` and the Python module use it, so that no daemon is needed to begin.
-//! The children run this executable on loopback, with keys of their own and all files in one
-//! directory. A child that exits is restarted with its state. All children exit with the parent
-//! process, even if it is killed.
+//! `muster run`, `muster demo` and the Python module use it, so that users need not start any
+//! daemon. The children run this executable, listen on loopback, and keep their own keys and all
+//! files in one directory. A child that exits is restarted with its state. All children exit with
+//! the parent process, even if it is killed.
 //!
-//! The caller decides what happens to the directory.
+//! The caller is responsible for removing the directory.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -65,7 +66,7 @@ pub struct EmbeddedFederation {
 pub struct ChildProcesses {
     stop_sender: watch::Sender<bool>,
     supervisors: Tasks,
-    /// Kills each worker when notified.
+    /// One signal per worker, which kills that worker when notified.
     kill_signals: Vec<Arc<Notify>>,
     /// The address at which foremen listen, and their ports.
     foreman_ip: IpAddr,
@@ -156,8 +157,8 @@ impl EmbeddedFederation {
         let share_dir = plan.share_dir(HOME_SITE);
         if plan.sites == 1 {
             let path = PathBuf::from(&share_dir);
-            let created = HostShare::create_temporary(&path);
-            created.map_err(|source| EmbeddedError::Directory { path, source })?;
+            let result = HostShare::create_temporary(&path);
+            result.map_err(|source| EmbeddedError::Directory { path, source })?;
         }
         let args = ["master", "--project", "run", "--share", &share_dir];
         let log = plan.has_event_log.then_some("--event-log");
@@ -222,8 +223,9 @@ impl ChildProcesses {
         }
     }
 
-    /// Starts foremen and workers for the master at `address`, with the authority in `keys`. Unless `shares_files`, they
-    /// send all files over the network, as separate hosts do.
+    /// Starts foremen and workers for the existing master at `address`, using the key directory
+    /// `keys`. If `shares_files` is false, they transfer all files over the network, as separate
+    /// hosts would.
     ///
     /// # Errors
     /// Fails if the directory cannot be used, or a child does not become ready.
@@ -292,8 +294,8 @@ impl ChildProcesses {
     }
 
     fn supervise(&mut self, child: ChildProcess) {
-        let supervised = child.supervise(self.stop_sender.subscribe());
-        self.supervisors.spawn("embedded child", supervised);
+        let supervisor = child.supervise(self.stop_sender.subscribe());
+        self.supervisors.spawn("embedded child", supervisor);
     }
 
     /// Kills the children.
@@ -343,14 +345,14 @@ impl FederationPlan {
             args.extend(["--memory".to_owned(), format!("{memory}B")]);
         }
         if n > 1 {
-            // The first worker gets all of the host's GPUs.
+            // Only the first worker gets the host's GPUs.
             args.extend(["--gpus", "0"].map(str::to_owned));
         }
         ProcessSpec::new(&self.dir, &format!("worker-{n}"), args)
     }
 }
 
-/// Returns the directory that the master shares with the site of a single-site plan in `dir`.
+/// Returns the master's file-sharing directory for a single-site federation in `dir`.
 pub(crate) fn home_share_dir(dir: &Path) -> PathBuf {
     share_dir_of(dir, HOME_SITE)
 }
@@ -387,13 +389,13 @@ fn loopback_address(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port))
 }
 
-/// Time before an ended child is restarted.
+/// Delay before a child that has exited is restarted.
 pub const RESTART_DELAY: Duration = child_process::RESTART_DELAY_MIN;
 
 /// The site of the master, and of workers without a foreman.
 pub(super) const HOME_SITE: &str = "home";
 
-/// The time that the master may be unreachable. A restart takes well under a second.
+/// How long the master may be unreachable. A restart takes well under a second.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

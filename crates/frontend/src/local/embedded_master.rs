@@ -29,14 +29,14 @@ pub struct EmbeddedMasterOptions {
     pub project: String,
     pub listen: SocketAddr,
     pub state_dir: PathBuf,
-    /// The key directory of the master's authority.
+    /// The directory with the federation's keys.
     pub keys_dir: PathBuf,
     /// The file in which the master registers, so that this user's commands find it.
     pub register: Option<PathBuf>,
     pub keeps_event_log: bool,
     /// Addresses of the catalog's replicas. If empty, the master does not register with a catalog.
     pub catalog: Vec<String>,
-    /// Where processes on this host find the master's store.
+    /// The directory through which processes on this host find the master's file store.
     pub share_dir: ShareDir,
     /// Whether the master's files survive a power failure.
     pub durability: Durability,
@@ -76,26 +76,26 @@ impl EmbeddedMaster {
             }),
         };
         let (stop_sender, stop_receiver) = oneshot::channel::<()>();
-        let (started_sender, started) = mpsc::sync_channel(2);
+        let (started_sender, started_receiver) = mpsc::sync_channel(2);
         let thread = thread::Builder::new().name("muster-home".to_owned());
         let thread = thread.spawn(move || {
             let ready_sender = started_sender.clone();
-            let stopped = async {
-                // The sender is dropped when the master is to stop.
+            let stop_signal = async {
+                // Dropping the sender is the signal to stop.
                 stop_receiver.await.ok();
             };
-            let ended = run_embedded_master(&daemon_options, stopped, |address| {
-                // The receiver waits until the master has started.
+            let result = run_embedded_master(&daemon_options, stop_signal, |address| {
+                // This cannot fail, because `start` is waiting on the receiver.
                 ready_sender.send(Ok(address)).ok();
             });
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 tracing::error!(%error, "the master ended");
                 started_sender.send(Err(error)).ok();
             }
         });
         let thread = thread.map_err(DaemonError::System)?;
         let thread_ended = || DaemonError::System(io::ErrorKind::BrokenPipe.into());
-        let address = started.recv().map_err(|_| thread_ended())??;
+        let address = started_receiver.recv().map_err(|_| thread_ended())??;
         Ok(EmbeddedMaster {
             durability: options.durability,
             address,
@@ -114,7 +114,7 @@ impl Drop for EmbeddedMaster {
     fn drop(&mut self) {
         drop(self.stop_sender.take());
         if let Some(thread) = self.thread.take() {
-            // A panic of the thread has been reported.
+            // Ignore a panic, which the thread has already reported.
             thread.join().ok();
         }
     }

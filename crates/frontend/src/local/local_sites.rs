@@ -1,5 +1,5 @@
-//! Foremen and workers on this host for a master in this process. One child process,
-//! `muster __local-cluster`, supervises them.
+//! Starts foremen and workers on this host for a master that runs in this process. A single child
+//! process, `muster __local-cluster`, supervises them.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
@@ -14,11 +14,11 @@ use std::time::Duration;
 /// Describes the sites to start.
 #[derive(Clone, Debug)]
 pub struct LocalSitesPlan {
-    /// The executable `muster`.
+    /// The path of the `muster` executable.
     pub binary: PathBuf,
     /// The directory for all files of the sites.
     pub dir: PathBuf,
-    /// The key directory of the sites' authority.
+    /// The directory with the federation's keys.
     pub keys: PathBuf,
     /// The master's address.
     pub master: SocketAddr,
@@ -42,7 +42,7 @@ pub struct LocalSites {
     thread: Option<JoinHandle<()>>,
 }
 
-/// The way in which sites are stopped.
+/// How to stop the sites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopMode {
     /// Ask the sites to exit.
@@ -60,23 +60,23 @@ struct Control {
 #[derive(Debug, Default)]
 struct ControlState {
     stop_mode: Option<StopMode>,
-    /// Standard input of the child process. A line, or its closing, tells the process to exit.
+    /// The child's standard input. Writing a line or closing it tells the child to exit.
     stdin: Option<ChildStdin>,
 }
 
 impl LocalSites {
-    /// Starts foremen and workers; returns while the workers connect.
+    /// Starts foremen and workers. The workers may still be connecting when this returns.
     ///
     /// # Errors
     /// Fails if the child process does not start. Its log is `sites.log` in its directory.
     pub fn start(plan: LocalSitesPlan) -> io::Result<LocalSites> {
         fs::create_dir_all(&plan.dir)?;
         let control = Arc::new(Control::default());
-        let shared = Arc::clone(&control);
-        let (started_sender, started) = mpsc::sync_channel(1);
+        let thread_control = Arc::clone(&control);
+        let (started_sender, started_receiver) = mpsc::sync_channel(1);
         let thread = thread::Builder::new().name("muster-sites".to_owned());
-        let thread = thread.spawn(move || supervise(&plan, &shared, &started_sender))?;
-        started.recv().map_err(|_| io::ErrorKind::BrokenPipe)??;
+        let thread = thread.spawn(move || supervise(&plan, &thread_control, &started_sender))?;
+        started_receiver.recv().map_err(|_| io::ErrorKind::BrokenPipe)??;
         let thread = Some(thread);
         Ok(LocalSites { control, thread })
     }
@@ -94,14 +94,15 @@ impl LocalSites {
                 StopMode::Ask => b"stop\n",
                 StopMode::Kill => b"kill\n",
             };
-            // Fails if the process has ended already. A process that the program has forked may hold a copy of the pipe, so
-            // closing it is not enough.
+            // Write a line instead of just closing the pipe, because a process forked by the
+            // application may hold a copy of it. The write fails only if the child has already
+            // exited.
             stdin.write_all(request).ok();
         }
         drop(state);
         self.control.changed.notify_all();
         if let Some(thread) = self.thread.take() {
-            // A panic of the thread has been reported.
+            // Ignore a panic, which the thread has already reported.
             thread.join().ok();
         }
     }
@@ -115,16 +116,16 @@ impl Drop for LocalSites {
 
 impl Control {
     fn lock(&self) -> std::sync::MutexGuard<'_, ControlState> {
-        // The state is valid after each statement, so a poisoned lock is usable.
+        // Ignore poisoning, because the state is consistent after every statement.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits up to `timeout`; returns whether the sites are to stop.
+    /// Waits up to `timeout`, and returns whether a stop was requested.
     fn wait_for_stop(&self, timeout: Duration) -> bool {
-        let waited = self
+        let wait_result = self
             .changed
             .wait_timeout_while(self.lock(), timeout, |state| state.stop_mode.is_none());
-        waited
+        wait_result
             .unwrap_or_else(PoisonError::into_inner)
             .0
             .stop_mode
@@ -132,7 +133,7 @@ impl Control {
     }
 }
 
-/// Restarts the process whenever it ends, until it is to stop.
+/// Restarts the process whenever it exits, until a stop is requested.
 fn supervise(
     plan: &LocalSitesPlan,
     control: &Control,
@@ -141,7 +142,7 @@ fn supervise(
     loop {
         let child = start_process(plan, control);
         let result = child.as_ref().map(|_| ()).map_err(copy_error);
-        // Only the result of the first start is received.
+        // Only the first start has a receiver, so ignore send errors.
         started_sender.send(result).ok();
         match child {
             Ok(mut child) => {
@@ -179,10 +180,12 @@ fn start_process(plan: &LocalSitesPlan, control: &Control) -> io::Result<Child> 
     if let Some(bytes) = plan.memory_bytes_per_worker {
         command.arg(format!("--memory-bytes={bytes}"));
     }
-    // Ctrl-C at the terminal goes to the program only, which stops the sites.
+    // Use a separate process group, so that Ctrl-C reaches only the application, which then stops
+    // the sites.
     command.process_group(0);
-    // A library in C starts its threads with signals blocked, and a child would keep that.
-    // SAFETY: zeros are the empty set, and the call is safe between fork and exec.
+    // Unblock all signals, because the C library starts its threads with signals blocked and the
+    // child would inherit that mask.
+    // SAFETY: a zeroed `sigset_t` is the empty set, and the call is safe between fork and exec.
     unsafe {
         command.pre_exec(|| {
             libc::sigprocmask(libc::SIG_SETMASK, &std::mem::zeroed(), std::ptr::null_mut());
@@ -215,5 +218,5 @@ fn copy_error(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), error.to_string())
 }
 
-/// Time before the process is restarted.
+/// Delay before the process is restarted.
 const RESTART_DELAY: Duration = Duration::from_millis(200);

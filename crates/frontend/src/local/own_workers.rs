@@ -1,4 +1,4 @@
-//! Checks that `exclude` does not rule out all the local workers that a command starts.
+//! Checks that `--exclude` does not rule out all the local workers that a command starts.
 
 use muster_node::daemon::host_name;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
@@ -6,16 +6,15 @@ use muster_proto::fit::names_host;
 
 use super::embedded::{HOME_SITE, site_name, worker_name};
 
-/// The workers of an embedded federation, which are all on this host.
+/// The workers that a command has started on this host.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnWorkers {
     /// The number of foremen; 0 if the workers connect to the master.
     pub sites: u32,
-    /// The number of workers.
     pub workers: u32,
 }
 
-/// Tasks would wait for ever, because they exclude all workers that they can have.
+/// The tasks exclude every available worker, so they would wait forever.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the tasks exclude {0}, so none of the workers on this host may run them: remove that name, or \
@@ -33,7 +32,7 @@ impl Diagnostic for AllExcluded {
     }
 }
 
-/// Refuses names that exclude this host, or each of the workers in `federations` if there are any.
+/// Checks that `excluded` names neither this host nor all the workers in `federations`.
 ///
 /// # Errors
 /// Fails if every worker is excluded.
@@ -61,7 +60,7 @@ pub fn check_own_workers(
 }
 
 impl OwnWorkers {
-    /// Iterates over the workers, each with its own name and that of its site.
+    /// Yields the name and site name of each worker.
     pub fn names(self) -> impl Iterator<Item = [String; 2]> {
         (0..self.workers).map(move |n| {
             let site = n.checked_rem(self.sites);

@@ -13,20 +13,21 @@ const NOT_INSTALLED: &str = "local workers need the muster executable, which is 
 /// # Errors
 /// Fails if the executable is not found. The message says how to install it.
 pub fn find_program(bundled: &[PathBuf]) -> io::Result<PathBuf> {
-    if let Some(named) = env::var_os("MUSTER_BIN").filter(|named| !named.is_empty()) {
-        return check_program(Path::new(&named), "MUSTER_BIN");
+    if let Some(configured_path) = env::var_os("MUSTER_BIN").filter(|configured_path| !configured_path.is_empty()) {
+        return check_program(Path::new(&configured_path), "MUSTER_BIN");
     }
     let search_path = env::var_os("PATH").unwrap_or_default();
     let dirs = bundled
         .iter()
         .cloned()
         .chain(env::split_paths(&search_path));
-    let mut programs = dirs.map(|dir| dir.join("muster"));
-    let found = programs.find(|program| is_executable(program));
+    let mut candidates = dirs.map(|dir| dir.join("muster"));
+    let found = candidates.find(|program| is_executable(program));
     path::absolute(found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, NOT_INSTALLED))?)
 }
 
-/// Returns the absolute path of the executable that the setting `origin` names.
+/// Checks that `program` is executable, and returns its absolute path. `origin` names the setting
+/// that it came from, for the error message.
 ///
 /// # Errors
 /// Fails if the file cannot be executed.

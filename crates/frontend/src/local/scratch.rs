@@ -15,7 +15,8 @@ use muster_transport::clock::wall_ms;
 use crate::FileError;
 use crate::records::dirs;
 
-/// A directory of this process. It is removed when dropped, unless it is to be kept.
+/// A locked scratch directory. Dropping it removes the directory, unless `Cleanup::Keep` was
+/// chosen.
 #[derive(Debug)]
 pub struct Scratch {
     path: PathBuf,
@@ -59,7 +60,7 @@ impl Scratch {
         })
     }
 
-    /// Opens the directory `path` and creates it if missing. It is kept.
+    /// Opens or creates the directory `path`. It is kept on drop.
     ///
     /// # Errors
     /// Fails if the directory cannot be used, or another process has locked it.
@@ -106,10 +107,11 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         match self.cleanup {
             Cleanup::Keep => {}
-            // Killed child processes may still write there, hence several tries. What remains is removed by a later
-            // process.
+            // Try several times, because killed child processes may still be writing to the
+            // directory. A later process removes whatever remains.
             Cleanup::Remove => {
-                // NFS keeps a deleted file under another name while it is open.
+                // Close the lock file first, because NFS keeps a deleted file under another name
+                // while it is open.
                 drop(self.lock.take());
                 let remove = |_| match muster_executor::remove_tree(&self.path) {
                     Ok(()) => true,
@@ -125,7 +127,8 @@ fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Removes directories without a lock. A new one has no lock yet, and is recognised by its age.
+/// Removes the unlocked scratch directories in `base`. Spares recent ones with a temporary name,
+/// which their process may be about to lock.
 pub fn remove_abandoned(base: &Path) {
     let entries = fs::read_dir(base).into_iter().flatten().flatten();
     for entry in entries.take(ABANDONED_SCAN_MAX) {
@@ -139,15 +142,17 @@ pub fn remove_abandoned(base: &Path) {
             None => name.to_str().and_then(creation_ms).is_some(),
         };
         if is_abandoned && DirLock::acquire(&entry.path()).is_ok() {
-            // Another process may remove it at the same time.
+            // Ignore errors, because another process may be removing it too.
             drop(muster_executor::remove_tree(&entry.path()));
         }
     }
 }
 
-/// Returns when a directory of this name was created, in milliseconds since 1970.
+/// Parses the creation time (Unix milliseconds) from a scratch directory's name. Returns `None` for
+/// other names.
 fn creation_ms(name: &str) -> Option<u64> {
-    // The base may be a user's directory, with names such as `2026-results` or `2026-12-28`.
+    // Be strict, because the base directory may also hold the user's directories, such as
+    // `2026-results` or `2026-12-28`.
     let numbers: Vec<u64> = name
         .split('-')
         .map(|part| part.parse().ok())
@@ -163,12 +168,12 @@ fn creation_ms(name: &str) -> Option<u64> {
 static NEXT_NUMBER: AtomicU32 = AtomicU32::new(0);
 /// Prefix of a directory's name until it is locked.
 const TEMP_PREFIX: &str = ".new-";
-/// A process locks its directory within this time.
+/// Maximum time between creating a directory and locking it.
 const LOCK_DELAY_MAX_MS: u64 = 60_000;
-/// The most attempts to remove a directory.
+/// Maximum number of attempts to remove a directory.
 const REMOVE_TRIES_MAX: u32 = 100;
-/// The most directories that one process examines, so that a large backlog does not delay its
-/// start.
+/// Maximum number of directories that one process examines, so that a large backlog does not delay
+/// its start.
 const ABANDONED_SCAN_MAX: usize = 64;
 
 #[cfg(test)]
@@ -187,7 +192,7 @@ mod tests {
     #[test]
     fn abandoned_directories_are_removed_by_the_next_process() {
         let base = tempfile::tempdir().unwrap();
-        let mine = Scratch::create(base.path(), Cleanup::Remove).unwrap();
+        let in_use = Scratch::create(base.path(), Cleanup::Remove).unwrap();
         let now = wall_ms();
         let killed = base.path().join(format!("{now}-1-0"));
         let starting = base.path().join(format!("{TEMP_PREFIX}{now}-1-1"));
@@ -197,14 +202,14 @@ mod tests {
             create_private_dir(&path.join("within")).unwrap();
         }
         let next = Scratch::create(base.path(), Cleanup::Remove).unwrap();
-        assert!(mine.path().is_dir() && next.path().is_dir());
+        assert!(in_use.path().is_dir() && next.path().is_dir());
         assert!(starting.is_dir() && foreign.is_dir());
         assert!(!killed.exists() && !never_started.exists());
-        drop((mine, next));
+        drop((in_use, next));
         let kept = Scratch::create(base.path(), Cleanup::Keep).unwrap();
-        let stays = kept.path().to_owned();
+        let kept_path = kept.path().to_owned();
         drop(kept);
-        assert!(stays.is_dir());
+        assert!(kept_path.is_dir());
         assert_eq!(names(base.path()).len(), 3);
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use muster_proto::TaskId;
 use muster_proto::task::{Dependency, TaskBody};
 
-/// The ids of all submitted tasks. Consecutive numbers with consecutive ids take one entry.
+/// Maps task numbers to ids, with run-length encoding.
 #[derive(Debug, Default)]
 pub(super) struct AwaitedTasks {
     /// Runs of consecutive ids, keyed by their first task number.
@@ -22,7 +22,7 @@ struct IdRun {
     count: u64,
 }
 
-/// Returns the numbers for which a task waits.
+/// Returns the numbers of the tasks that `body` depends on.
 pub(super) fn awaited_by(body: &TaskBody) -> impl Iterator<Item = u64> {
     let numbered = body
         .dependencies
@@ -32,7 +32,7 @@ pub(super) fn awaited_by(body: &TaskBody) -> impl Iterator<Item = u64> {
 }
 
 impl AwaitedTasks {
-    /// Begins with the tasks of earlier processes, whose numbers are their ids.
+    /// Creates a map with the tasks `1..=last` of earlier processes, whose numbers equal their ids.
     pub fn with_earlier(last: TaskId) -> AwaitedTasks {
         let run = IdRun {
             first_id: 1,
@@ -73,12 +73,12 @@ impl AwaitedTasks {
             let mut add = |first, last| {
                 let kind = kind.clone();
                 match resolved.last_mut() {
-                    Some(before)
-                        if before.kind == kind
-                            && before.output().is_none()
-                            && before.last.0 + 1 == first =>
+                    Some(previous)
+                        if previous.kind == kind
+                            && previous.output().is_none()
+                            && previous.last.0 + 1 == first =>
                     {
-                        before.last = TaskId(last);
+                        previous.last = TaskId(last);
                     }
                     Some(_) | None => resolved.push(Dependency {
                         first: TaskId(first),
@@ -103,13 +103,13 @@ impl AwaitedTasks {
         Ok(())
     }
 
-    /// Returns the part of a run that begins at this number.
+    /// Returns the rest of the run that contains `number`, starting at `number`.
     fn run_from(&self, number: u64) -> Option<IdRun> {
         let (first, run) = self.runs.range(..=number).next_back()?;
-        let skipped = number - first;
-        (skipped < run.count).then(|| IdRun {
-            first_id: run.first_id + skipped,
-            count: run.count - skipped,
+        let offset = number - first;
+        (offset < run.count).then(|| IdRun {
+            first_id: run.first_id + offset,
+            count: run.count - offset,
         })
     }
 }

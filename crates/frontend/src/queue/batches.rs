@@ -1,4 +1,7 @@
-//! Divides the pending tasks of a queue into the batches that are submitted with one request each.
+//! Splits a queue's pending tasks into batches, one per submit request.
+//!
+//! Tasks are grouped by *template*, the settings that they share. Tasks with a *key*, by which the
+//! master recognises a repeated task, are batched separately from the others.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -10,7 +13,7 @@ use muster_proto::task::Template;
 
 use super::PendingTask;
 
-/// The templates that a master takes in one request.
+/// How many templates the master accepts in one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Templates {
     One,
@@ -23,21 +26,21 @@ pub(super) fn into_batches(tasks: Vec<PendingTask>, templates: Templates) -> Vec
     let (mut batches, mut bytes): (Vec<Vec<PendingTask>>, _) = (Vec::new(), 0);
     for task in group_by_template(tasks).into_iter().flatten() {
         let batch = batches.last().map_or(&[][..], Vec::as_slice);
-        let has_template = batch
+        let shares_template = batch
             .last()
             .is_some_and(|last| has_same_template(last, &task));
-        let (own, shared) = (task.body.weight() + KEY_BYTES, task.template.weight());
-        bytes += own + if has_template { 0 } else { shared };
+        let (task_bytes, template_bytes) = (task.body.weight() + KEY_BYTES, task.template.weight());
+        bytes += task_bytes + if shares_template { 0 } else { template_bytes };
         let fits = batch
             .last()
             .is_some_and(|last| last.key.is_some() == task.key.is_some())
-            && (has_template || templates == Templates::Several)
+            && (shares_template || templates == Templates::Several)
             && batch.len() < BATCH_MAX
             && bytes <= BODY_BYTES_MAX;
         match batches.last_mut().filter(|_| fits) {
             Some(batch) => batch.push(task),
             None => {
-                bytes = own + shared;
+                bytes = task_bytes + template_bytes;
                 batches.push(vec![task]);
             }
         }
@@ -45,12 +48,11 @@ pub(super) fn into_batches(tasks: Vec<PendingTask>, templates: Templates) -> Vec
     batches
 }
 
-/// Whether two tasks share their template.
 pub(super) fn has_same_template(one: &PendingTask, other: &PendingTask) -> bool {
     Arc::ptr_eq(&one.template, &other.template)
 }
 
-/// Returns the files that tasks need, each once.
+/// Returns the input files of `tasks`, without duplicates.
 pub(super) fn unique_files<'a>(
     tasks: impl Iterator<Item = &'a PendingTask>,
 ) -> Vec<(Digest, PathBuf)> {
@@ -63,8 +65,8 @@ fn group_by_template(tasks: Vec<PendingTask>) -> Vec<Vec<PendingTask>> {
     let mut indexes: HashMap<(*const Template, bool), usize> = HashMap::new();
     let mut groups: Vec<Vec<PendingTask>> = Vec::new();
     for task in tasks {
-        let kind = (Arc::as_ptr(&task.template), task.key.is_some());
-        let index = *indexes.entry(kind).or_insert(groups.len());
+        let group_key = (Arc::as_ptr(&task.template), task.key.is_some());
+        let index = *indexes.entry(group_key).or_insert(groups.len());
         if index == groups.len() {
             groups.push(Vec::new());
         }
@@ -73,5 +75,5 @@ fn group_by_template(tasks: Vec<PendingTask>) -> Vec<Vec<PendingTask>> {
     groups
 }
 
-/// The most bytes that the key of a task takes in a frame.
+/// Upper bound on the encoded size of a task's key.
 const KEY_BYTES: usize = 40;

@@ -1,4 +1,4 @@
-//! The errors of calls on a queue.
+//! The error type of `QueueHandle`'s methods.
 
 use std::io;
 
@@ -10,10 +10,10 @@ use crate::describe::task_options::InvalidOption;
 use crate::records::dirs::NoHome;
 use crate::{ClientError, FileError};
 
-/// The reason why a call on a queue has failed.
+/// The reason why a queue operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// An argument is invalid or beyond a limit.
+    /// An argument is invalid or exceeds a limit.
     #[error("{0}")]
     Invalid(String),
     /// A file that the caller has named cannot be used.
@@ -22,13 +22,13 @@ pub enum CallError {
     /// The queue cannot obtain a port, process, thread or file for its own use.
     #[error(transparent)]
     System(#[from] io::Error),
-    /// The master of this process cannot start.
+    /// The embedded master cannot start.
     #[error(transparent)]
     Master(DaemonError),
-    /// The keys cannot be used.
+    /// The user's TLS keys cannot be used.
     #[error(transparent)]
     Keys(IdentityError),
-    /// No master of the project is found.
+    /// No master was found for the project.
     #[error("{0}")]
     NotFound(String),
     /// The master cannot be reached, or refuses the connection.
@@ -37,7 +37,7 @@ pub enum CallError {
     /// The queue is closed, or has lost its master.
     #[error(transparent)]
     Failed(#[from] QueueFailed),
-    /// The threads of a queue do not exist in a forked process.
+    /// The queue was used in a forked process, where its threads do not exist.
     #[error("this queue was created before a fork; create a new queue in the forked process")]
     Forked,
 }

@@ -1,4 +1,5 @@
-//! Validated options of a queue's tasks, with the template and the files that the options specify.
+//! Validates the task options of a library client, and converts them to a template (the settings
+//! that tasks share) and to each task's inputs and outputs.
 
 use std::io;
 use std::path::{self, PathBuf};
@@ -26,7 +27,7 @@ use crate::describe::task_options::{TaskHosts, TaskOptions, default_category};
 use crate::describe::url_inputs::parse_url;
 use muster_proto::RelPath;
 
-/// Options that can be combined, and the template that they make.
+/// Validated task options, and the template built from them.
 #[derive(Debug)]
 pub struct CheckedOptions {
     options: TaskOptions,
@@ -34,18 +35,18 @@ pub struct CheckedOptions {
 }
 
 impl CheckedOptions {
-    /// Checks the options of tasks that have their own command lines. `program` names their default
-    /// category.
+    /// Validates the options for tasks that each run a command line. The default category is
+    /// derived from `program`.
     ///
     /// # Errors
-    /// Fails if options exclude each other or are beyond a limit, or the directory of `in_place` is
-    /// unusable.
+    /// Fails if options conflict or exceed a limit, or the current directory cannot be used for
+    /// `in_place`.
     pub fn for_program(options: TaskOptions, program: &str) -> Result<CheckedOptions, CallError> {
         CheckedOptions::new(options, default_template().command, program)
     }
 
-    /// Checks the options of tasks that are calls of a server, with the errors of
-    /// [`for_program`](Self::for_program).
+    /// Like [`for_program`](Self::for_program), for tasks that are function calls to the
+    /// long-running process that `server` starts.
     pub fn for_server(
         options: TaskOptions,
         server: &[String],
@@ -60,9 +61,10 @@ impl CheckedOptions {
         program: &str,
     ) -> Result<CheckedOptions, CallError> {
         options.check()?;
-        // The marker stays, for tasks that are still queued when this process ends.
-        let mark = || DirectoryMarker::create(MarkerLifetime::Queue).map(|(_, place)| place);
-        let in_place = options.in_place.then(mark).transpose()?;
+        // Use a persistent directory marker, because tasks may still be queued when this process
+        // exits.
+        let create_marker = || DirectoryMarker::create(MarkerLifetime::Queue).map(|(_, settings)| settings);
+        let in_place = options.in_place.then(create_marker).transpose()?;
         let mut template = options.template(TaskHosts::Others, in_place);
         template.command = command;
         if options.category.is_none() {
@@ -183,7 +185,7 @@ impl CheckedOptions {
     }
 }
 
-/// Returns the name that an input has in the sandbox unless it is given another.
+/// Returns the default name of an input in the task's directory.
 ///
 /// # Errors
 /// Fails if no valid name can be derived from the path.
@@ -229,9 +231,10 @@ fn expand_patterns(task: &mut NewTask, excluded: &ExcludedPaths) -> Result<(), C
                 format!("{}: {error}", os_text::display(&text)),
             )
         })?;
-        // A name that was not given is the pattern, or its last part.
+        // Without an explicit name, `input.name` is itself a pattern, so use its wildcard-free
+        // directory.
         let name_base = PathPattern::new(&input.name).base();
-        for (path, rest) in matches
+        for (path, relative_path) in matches
             .into_iter()
             .filter(|(path, _)| !excluded.covers(path))
         {
@@ -241,9 +244,9 @@ fn expand_patterns(task: &mut NewTask, excluded: &ExcludedPaths) -> Result<(), C
                 &input.name
             };
             let name = if dir.is_empty() {
-                rest
+                relative_path
             } else {
-                format!("{dir}/{rest}")
+                format!("{dir}/{relative_path}")
             };
             task.inputs.push(NewInput {
                 source: InputSource::Path(local_path(&path)),
@@ -255,7 +258,8 @@ fn expand_patterns(task: &mut NewTask, excluded: &ExcludedPaths) -> Result<(), C
     Ok(())
 }
 
-/// Drops the inputs of a task that runs where its files are.
+/// Drops the inputs of an `in_place` task, which runs in the user's directory. Fails for inputs
+/// that would need to be copied there.
 fn use_files_in_place(task: &mut NewTask) -> Result<(), CallError> {
     for input in task.inputs.drain(..) {
         if matches!(input.source, InputSource::Bytes(_)) {
@@ -276,19 +280,20 @@ fn use_files_in_place(task: &mut NewTask) -> Result<(), CallError> {
     Ok(())
 }
 
-/// Refuses two different inputs of one name, if another task makes one of them.
+/// Rejects an input taken from another task's output if its name conflicts with a different input.
 fn check_made_inputs(task: &NewTask) -> Result<(), CallError> {
-    let given = task.inputs.iter().filter(|_| !task.dependencies.is_empty());
-    let given: Vec<RelPath> = given
+    let input_names = task.inputs.iter().filter(|_| !task.dependencies.is_empty());
+    let input_names: Vec<RelPath> = input_names
         .filter_map(|input| super::parse_name(&input.name).ok())
         .collect();
-    match find_rival(&task.dependencies, &given) {
+    match find_rival(&task.dependencies, &input_names) {
         Some(name) => Err(CallError::invalid(format!("two inputs are called {name}"))),
         None => Ok(()),
     }
 }
 
-/// Splits `PATH[=NAME]` after the longest path that is valid. Without one, all of it is the path.
+/// Splits `PATH[=NAME]` after the longest valid path. If no path is valid, the whole text is the
+/// path.
 fn split(text: &str, is_valid: impl Fn(&str) -> bool) -> (&str, Option<&str>) {
     let found = split_input(text).find(|(path, _)| is_valid(path));
     found.unwrap_or((text, None))

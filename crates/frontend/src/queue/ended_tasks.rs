@@ -23,7 +23,7 @@ use crate::{Client, ClientError, StreamContents};
 /// Receives the outcomes of one queue.
 #[derive(Debug)]
 pub(super) struct OutcomeReceiver {
-    /// The directory for long standard streams.
+    /// The directory for large stdout and stderr contents.
     streams_dir: PathBuf,
     /// The number and finish time, in milliseconds, of the task that last wrote each path.
     written: Mutex<HashMap<PathBuf, (u64, u64)>>,
@@ -48,10 +48,11 @@ impl OutcomeReceiver {
         self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Says why a result could not be saved, and where it is kept.
-    fn note_unsaved(&self, result: &UnplacedResult, keeper: Option<&Option<PathBuf>>) -> String {
+    /// Returns an error message that says why a result could not be saved and where it is kept. If
+    /// only the master has the result, also adds the task to `unsaved`.
+    fn note_unsaved(&self, result: &UnplacedResult, fallback_dir: Option<&Option<PathBuf>>) -> String {
         let cause = format!("{}: {}", result.path.display(), result.error);
-        match keeper {
+        match fallback_dir {
             Some(Some(dir)) => format!("{cause}; the result is kept in {}", dir.display()),
             Some(None) => {
                 self.unsaved().insert(result.task);
@@ -64,7 +65,8 @@ impl OutcomeReceiver {
         }
     }
 
-    /// Downloads the files of outcomes. If a task's files cannot be written here, its ended task has the error.
+    /// Downloads the files of `outcomes`. A file that cannot be written is reported as an error of
+    /// its `EndedTask`.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -74,41 +76,42 @@ impl OutcomeReceiver {
         state: &QueueState,
         mut outcomes: Vec<Outcome>,
     ) -> Result<Vec<EndedTask>, ClientError> {
-        let (mut records, mut declared) = (Vec::new(), BTreeMap::<_, Arc<[_]>>::new());
+        let (mut records, mut declared_outputs) = (Vec::new(), BTreeMap::<_, Arc<[_]>>::new());
         outcomes.retain(|outcome| {
             let Some((record, destinations)) = state.end_task(outcome.task) else {
                 return false;
             };
             records.push(record);
-            declared.insert(outcome.task, destinations.into());
+            declared_outputs.insert(outcome.task, destinations.into());
             true
         });
         let places = Arc::new(ResultPlaces::default());
-        let destinations = |task| Destinations::Declared(Arc::clone(&declared[&task]));
-        let written = download(client, &self.streams_dir, &places, &outcomes, destinations).await?;
-        let mut unplaced = BTreeMap::<_, Vec<_>>::new();
+        let destinations = |task| Destinations::Declared(Arc::clone(&declared_outputs[&task]));
+        let streams = download(client, &self.streams_dir, &places, &outcomes, destinations).await?;
+        let mut write_failures = BTreeMap::<_, Vec<_>>::new();
         for result in places.take_unplaced() {
-            unplaced.entry(result.task).or_default().push(result);
+            write_failures.entry(result.task).or_default().push(result);
         }
         let results = records
             .iter()
             .map(|record| record.number)
-            .zip(outcomes.iter().zip(&written));
-        let keepers = state
+            .zip(outcomes.iter().zip(&streams));
+        let fallback_dirs = state
             .map_rows
-            .add_results(client, results, &places, &unplaced)
+            .add_results(client, results, &places, &write_failures)
             .await;
-        let mut ended = Vec::with_capacity(outcomes.len());
-        for ((outcome, record), written) in outcomes.iter().zip(records).zip(written) {
+        let mut ended_tasks = Vec::with_capacity(outcomes.len());
+        for ((outcome, record), streams) in outcomes.iter().zip(records).zip(streams) {
             let mut files = match &outcome.kind {
-                OutcomeKind::Ran { ran, .. } => list_files(ran, &declared[&outcome.task], written),
+                OutcomeKind::Ran { ran: run_result, .. } => list_files(run_result, &declared_outputs[&outcome.task], streams),
                 OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => DownloadedFiles::default(),
             };
             self.unsaved().remove(&outcome.task);
-            if let Some(results) = unplaced.get(&outcome.task) {
-                files.error = Some(self.note_unsaved(&results[0], keepers.get(&outcome.task)));
+            if let Some(results) = write_failures.get(&outcome.task) {
+                files.error = Some(self.note_unsaved(&results[0], fallback_dirs.get(&outcome.task)));
             }
-            // The program may read the streams after the queue and its directory are gone.
+            // Detach the streams from the queue's directory, because the application may read them
+            // after it has been removed.
             for stream in [&mut files.stdout, &mut files.stderr] {
                 if matches!(stream, StreamContents::File(_)) {
                     let downloaded = std::mem::take(stream);
@@ -125,28 +128,28 @@ impl OutcomeReceiver {
                     "after a restore, the output of {producer} differs from the results that this script has received; submit the task again"
                 )));
             }
-            let replaced = self.note_written(&task);
-            let warnings = [task.warning.take(), client.take_restore_warning(), replaced];
+            let overwrite_warning = self.note_written(&task);
+            let warnings = [task.warning.take(), client.take_restore_warning(), overwrite_warning];
             task.warning = warnings
                 .into_iter()
                 .flatten()
                 .reduce(|all, next| all + "; " + &next);
-            ended.push(task);
+            ended_tasks.push(task);
         }
         if !state.has_open_tasks() {
             state.notes.summarize(false);
         }
-        Ok(ended)
+        Ok(ended_tasks)
     }
 
     /// Records a task's output paths. Returns a warning if the task overwrote the output of a
     /// concurrent task.
     fn note_written(&self, task: &EndedTask) -> Option<String> {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        if written.len() > WRITTEN_MAX {
-            shared.clear();
-            written.clear();
+        let mut last_writers = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned_paths = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_writers.len() > WRITTEN_MAX {
+            warned_paths.clear();
+            last_writers.clear();
         }
         let (record, mut warning) = (&task.record, None);
         for path in task
@@ -155,14 +158,14 @@ impl OutcomeReceiver {
             .iter()
             .filter_map(|output| output.path.as_ref())
         {
-            let other = written.insert(path.clone(), (record.number, record.finished_ms));
-            if let Some((other, _)) =
-                other.filter(|writer| writer.0 != record.number && writer.1 > record.submitted_ms)
-                && shared.insert(path.clone())
+            let previous_writer = last_writers.insert(path.clone(), (record.number, record.finished_ms));
+            if let Some((previous_writer, _)) =
+                previous_writer.filter(|writer| writer.0 != record.number && writer.1 > record.submitted_ms)
+                && warned_paths.insert(path.clone())
             {
                 warning.get_or_insert_with(|| {
                     format!(
-                        "its output {} has overwritten the output of task {other}; give each task its \
+                        "its output {} has overwritten the output of task {previous_writer}; give each task its \
                          own output directory (output_dir), or only the last file of this name is kept",
                         path.display()
                     )
@@ -173,34 +176,34 @@ impl OutcomeReceiver {
     }
 }
 
-/// Compares what a task has returned with the outputs that its program has declared.
+/// Matches a task's returned files against the outputs that the application declared.
 fn list_files(
-    ran: &RunResult,
-    declared: &[OutputDestination],
-    written: TaskStreams,
+    run_result: &RunResult,
+    declared_outputs: &[OutputDestination],
+    streams: TaskStreams,
 ) -> DownloadedFiles {
-    let names = declared.iter().map(|wanted| &wanted.name);
-    let special = ran.dropped_names(DropReason::Special);
+    let names = declared_outputs.iter().map(|destination| &destination.name);
+    let special = run_result.dropped_names(DropReason::Special);
     let mut files = DownloadedFiles {
         unmatched: names
             .filter(|name| is_pattern(name) && *name != muster_proto::task::WHOLE_DIRECTORY)
             .cloned()
             .collect(),
         left_out: special.map(ToString::to_string).collect(),
-        stdout: written.stdout,
-        stderr: written.stderr,
+        stdout: streams.stdout,
+        stderr: streams.stderr,
         ..DownloadedFiles::default()
     };
-    if declared.iter().any(|wanted| wanted.path.is_none()) {
-        files.site_layout = site_layout(ran);
+    if declared_outputs.iter().any(|destination| destination.path.is_none()) {
+        files.site_layout = site_layout(run_result);
     }
-    let mut is_returned = vec![false; declared.len()];
-    for output in single_files(ran) {
+    let mut is_returned = vec![false; declared_outputs.len()];
+    for output in single_files(run_result) {
         let name = output.name.as_str().to_owned();
         files.note_returned(&name);
-        let index = find_declared(declared, &name, output.location)
+        let index = find_declared(declared_outputs, &name, output.location)
             .inspect(|index| is_returned[*index] = true);
-        let path = index.and_then(|index| declared[index].path_of(&name));
+        let path = index.and_then(|index| declared_outputs[index].path_of(&name));
         if path
             .as_deref()
             .is_some_and(|path| split_file_name(path).is_none())
@@ -215,20 +218,20 @@ fn list_files(
         let bytes = output.file.bytes;
         files.outputs.push(ReturnedOutput { name, path, bytes });
     }
-    for name in &written.packed_entries {
+    for name in &streams.packed_entries {
         files.note_returned(name.as_str());
     }
     files
         .outputs
-        .extend(written.packed.into_iter().map(|file| ReturnedOutput {
+        .extend(streams.packed.into_iter().map(|file| ReturnedOutput {
             name: file.name.as_str().to_owned(),
             path: Some(file.path),
             bytes: file.bytes,
         }));
-    if written.packed_entries.is_empty() {
-        let missing = declared.iter().zip(is_returned);
-        let missing = missing.filter(|(wanted, is_returned)| wanted.required && !is_returned);
-        files.missing = missing.map(|(wanted, _)| wanted.name.clone()).collect();
+    if streams.packed_entries.is_empty() {
+        let missing = declared_outputs.iter().zip(is_returned);
+        let missing = missing.filter(|(destination, is_returned)| destination.required && !is_returned);
+        files.missing = missing.map(|(destination, _)| destination.name.clone()).collect();
     }
     files
 }
@@ -240,18 +243,18 @@ impl DownloadedFiles {
     }
 }
 
-/// The most paths whose last writer is remembered.
+/// Maximum number of paths whose last writer is remembered.
 const WRITTEN_MAX: usize = 100_000;
 
 /// See [`DownloadedFiles::site_layout`].
-fn site_layout(ran: &RunResult) -> Vec<String> {
-    let programs = ran
+fn site_layout(run_result: &RunResult) -> Vec<String> {
+    let executables = run_result
         .outputs
         .iter()
         .filter(|output| output.location.is_at_site() && output.executable);
-    let packs = ran.outputs.iter().filter(|output| output.is_archive());
-    programs
+    let archives = run_result.outputs.iter().filter(|output| output.is_archive());
+    executables
         .map(|program| program.name.to_string())
-        .chain(packs.map(|pack| pack.file.reference()))
+        .chain(archives.map(|archive| archive.file.reference()))
         .collect()
 }

@@ -39,9 +39,10 @@ pub struct QueueHandle {
     /// `None` once the queue is closed.
     open: Mutex<Option<OpenQueue>>,
     address: SocketAddr,
-    /// Whether only the queue's own workers can connect.
+    /// Whether only the workers that this queue starts can connect to its master.
     is_private: bool,
-    /// The process that created the queue: threads do not survive a fork.
+    /// The process that created the queue. Used to detect a fork, which the queue's threads do not
+    /// survive.
     pid: u32,
 }
 
@@ -57,12 +58,12 @@ struct OpenQueue {
     keys: PathBuf,
 }
 
-/// Returns the directory of the foremen and workers that a queue has started with this number.
+/// Returns the directory for the queue's `number`th group of local foremen and workers.
 pub(super) fn sites_dir(scratch: &Path, number: usize) -> PathBuf {
     scratch.join(format!("sites-{number}"))
 }
 
-/// What a new queue begins with.
+/// The resources from which a `QueueHandle` is built.
 pub(super) struct QueueParts {
     pub scratch: Scratch,
     pub keys: PathBuf,
@@ -72,19 +73,19 @@ pub(super) struct QueueParts {
     /// The project, if the master was found by its name.
     pub project: Option<String>,
     pub relocation: crate::Relocation,
-    /// The time that the master may be unreachable, if the program has set one.
+    /// How long the master may be unreachable, if the application has set a limit.
     pub reconnect_timeout: Option<Duration>,
     pub submission_log: Option<PathBuf>,
     /// Where the master's store is registered, if it is on this host.
     pub share_dir: ShareDir,
-    /// Whether only the queue's own workers can connect.
+    /// Whether only the workers that this queue starts can connect to its master.
     pub is_private: bool,
 }
 
 /// Foremen and workers on this host.
 #[derive(Debug)]
 pub struct LocalWorkers {
-    /// The executable `muster`.
+    /// The path of the `muster` executable.
     pub binary: PathBuf,
     /// Number of foremen. Without any, workers connect to the master.
     pub sites: u32,
@@ -97,12 +98,13 @@ pub struct LocalWorkers {
 }
 
 impl QueueHandle {
-    /// Creates a queue whose master runs in this process. Status pages show `program` as its kind.
+    /// Creates a queue whose master runs in this process. `program` is the kind of client, as shown
+    /// on status pages.
     pub fn open(settings: &MasterSettings, program: &str) -> Result<QueueHandle, CallError> {
         QueueHandle::start(settings.start()?, program)
     }
 
-    /// Creates a queue at a master in another process, given by its project or as `HOST:PORT`.
+    /// Creates a queue on a running master. `project` is a project name or `HOST:PORT`.
     pub fn connect(
         project: &str,
         remote: RemoteMaster,
@@ -117,7 +119,7 @@ impl QueueHandle {
         let state = Arc::new(QueueState::default());
         state.notes.set_program(program);
         // A master in this process is always reachable, so a short timeout is enough.
-        let patience = parts
+        let default_timeout = parts
             .master
             .as_ref()
             .map_or(RECONNECT_TIMEOUT, |_| FIRST_ANSWER_TIMEOUT);
@@ -132,7 +134,7 @@ impl QueueHandle {
                 project: parts.project,
                 relocation: parts.relocation,
                 credentials: Arc::new(credentials),
-                reconnect_timeout: parts.reconnect_timeout.unwrap_or(patience),
+                reconnect_timeout: parts.reconnect_timeout.unwrap_or(default_timeout),
                 share_dir: parts.share_dir,
             },
             connect_timeout: parts.reconnect_timeout.unwrap_or(FIRST_ANSWER_TIMEOUT),
@@ -164,7 +166,7 @@ impl QueueHandle {
         })
     }
 
-    /// The state from which outcomes are taken.
+    /// Returns the shared state, from which callers take finished tasks.
     pub fn state(&self) -> &QueueState {
         &self.state
     }
@@ -175,23 +177,23 @@ impl QueueHandle {
     }
 
     /// Starts foremen and workers for the master.
-    pub fn add_sites(&self, wanted: LocalWorkers) -> Result<(), CallError> {
+    pub fn add_sites(&self, request: LocalWorkers) -> Result<(), CallError> {
         let mut open = self.lock_open()?;
         let open = open.as_mut().ok_or_else(|| self.state.failure())?;
         let sites = LocalSites::start(LocalSitesPlan {
-            binary: wanted.binary,
+            binary: request.binary,
             dir: sites_dir(open.scratch.path(), open.sites.len()),
             keys: open.keys.clone(),
             master: self.address,
-            sites: wanted.sites,
-            workers: wanted.workers,
-            cores_per_worker: wanted.cores,
-            memory_bytes_per_worker: wanted.memory_bytes,
+            sites: request.sites,
+            workers: request.workers,
+            cores_per_worker: request.cores,
+            memory_bytes_per_worker: request.memory_bytes,
         })?;
         open.sites.push(sites);
         open.own_workers.push(OwnWorkers {
-            sites: wanted.sites,
-            workers: wanted.workers,
+            sites: request.sites,
+            workers: request.workers,
         });
         Ok(())
     }
@@ -216,7 +218,7 @@ impl QueueHandle {
         Ok(self.find_equal(&Arc::new(template)))
     }
 
-    /// Refuses a task that excludes all workers of a queue to which no others can connect.
+    /// Rejects a task that excludes all workers of a private queue.
     fn check_own_workers(&self, excluded: &[String]) -> Result<(), CallError> {
         if !self.is_private || excluded.is_empty() {
             return Ok(());
@@ -226,21 +228,21 @@ impl QueueHandle {
         check_own_workers(excluded, workers).map_err(|error| CallError::invalid(error.to_string()))
     }
 
-    /// Returns the remembered template that equals this one, or else remembers this one.
+    /// Returns the interned template that equals `template`, adding it if there is none.
     fn find_equal(&self, template: &Arc<Template>) -> Arc<Template> {
-        let mut known = self
+        let mut interned = self
             .templates
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if let Some(equal) = known.iter().find(|known| *known == template) {
+        if let Some(equal) = interned.iter().find(|interned| *interned == template) {
             return Arc::clone(equal);
         }
-        known.truncate(TEMPLATES_MAX - 1);
-        known.push_front(Arc::clone(template));
+        interned.truncate(TEMPLATES_MAX - 1);
+        interned.push_front(Arc::clone(template));
         Arc::clone(template)
     }
 
-    /// Submits a task with the template and the files of `options`, as [`submit`](Self::submit) does.
+    /// Like [`submit`](Self::submit), but takes the template and further files from `options`.
     pub fn submit_with(
         &self,
         number: u64,
@@ -252,10 +254,10 @@ impl QueueHandle {
             .dependencies
             .iter()
             .filter(|dependency| dependency.first != TaskId(0));
-        if let Some(later) = numbered.find(|dependency| dependency.last.0 >= number) {
-            let later = later.last.0;
+        if let Some(unknown_task) = numbered.find(|dependency| dependency.last.0 >= number) {
+            let unknown_task = unknown_task.last.0;
             return Err(CallError::invalid(format!(
-                "task {later} is not in this queue"
+                "task {unknown_task} is not in this queue"
             )));
         }
         self.check_own_workers(&options.template().excluded)?;
@@ -266,9 +268,10 @@ impl QueueHandle {
         super::site_data::find_inputs(self, &mut task)?;
         let mut template = Arc::clone(options.template());
         if self.is_private && !(template.features.is_empty() && template.counted.is_empty()) {
-            // As under `muster run`, the queue's own workers take every task.
-            let own = Arc::make_mut(&mut template);
-            (own.features, own.counted) = Default::default();
+            // Drop the required features and named resources. As with `muster run`, workers started
+            // by the queue accept every task.
+            let private_template = Arc::make_mut(&mut template);
+            (private_template.features, private_template.counted) = Default::default();
         }
         let mut task = self.prepare(number, &self.find_equal(&template), task)?;
         if let Err(error) = super::site_data::add_destinations(self, options.options(), &mut task) {
@@ -278,7 +281,8 @@ impl QueueHandle {
         self.send_task(task)
     }
 
-    /// Hashes the inputs of a task, and submits it under a reserved number. It is durable after the next flush.
+    /// Hashes a task's inputs, and submits it under a previously reserved number. The task is
+    /// durable after the next flush.
     pub fn submit(
         &self,
         number: u64,
@@ -300,27 +304,27 @@ impl QueueHandle {
         let argv = parse_command(&task.command)?;
         let (outputs, mut destinations) = parse_outputs(task.outputs, template)?;
         if template.in_place.is_some() {
-            // In-place outputs need no download.
+            // The task runs in the user's directory, so its outputs need no download.
             destinations.clear();
         }
-        let (files, local) = if task.inputs.is_empty() {
+        let (files, local_inputs) = if task.inputs.is_empty() {
             (TaskBody::default(), Vec::new())
         } else {
             self.inputs
                 .add(task.inputs, &ExcludedPaths::new(&template.excluded_paths))?
         };
-        let buffers = buffers(&local);
+        let buffers = buffers(&local_inputs);
         let body = TaskBody {
             argv,
             outputs: outputs.into(),
             dependencies: task.dependencies.into(),
             ..files
         };
-        if let Err(exceeded) = check_limits(template, &body) {
+        if let Err(error) = check_limits(template, &body) {
             self.inputs.release_buffers(buffers);
-            return Err(CallError::invalid(exceeded.to_string()));
+            return Err(CallError::invalid(error.to_string()));
         }
-        let files = local
+        let files = local_inputs
             .into_iter()
             .map(|input| (input.file.digest, input.path));
         Ok(PendingTask {
@@ -348,7 +352,8 @@ impl QueueHandle {
         task.body
     }
 
-    /// Copies outputs of a running task, given by their names in the sandbox, to these files as it writes them.
+    /// Streams outputs of a running task to local files. Each pair is an output name and its local
+    /// path.
     pub fn watch(&self, number: u64, outputs: Vec<(String, PathBuf)>) -> Result<(), CallError> {
         let mut watched = Vec::new();
         for (name, path) in outputs {
@@ -375,7 +380,7 @@ impl QueueHandle {
     /// Changes tasks like `muster update`, and returns how many were unfinished.
     ///
     /// # Errors
-    /// Fails if an option is invalid, or if the master is of an earlier release or cannot be reached.
+    /// Fails if an option is invalid, or the master is too old or unreachable.
     pub fn update(
         &self,
         numbers: Vec<u64>,
@@ -399,7 +404,8 @@ impl QueueHandle {
         Ok(reply)
     }
 
-    /// Closes the queue, and stops what it has started. Does nothing in a forked process.
+    /// Closes the queue, and stops any master and workers that it started. Does nothing in a forked
+    /// process.
     pub fn close(&self, stop_mode: StopMode) {
         let Some(mut open) = self.lock_open().ok().and_then(|mut open| open.take()) else {
             return;
@@ -407,8 +413,8 @@ impl QueueHandle {
         if stop_mode == StopMode::Ask {
             open.sites.drain(..).for_each(|sites| sites.stop(stop_mode));
         }
-        // The master stops before the sites are killed: running processes notice at once that it closes its connections.
-        // Killed ones would leave it waiting for them.
+        // Stop the master before killing the sites. Live sites respond at once when it closes its
+        // connections, whereas it would have to wait for killed ones.
         drop((open.connection, open.master, open.sites, open.scratch));
     }
 
@@ -430,7 +436,8 @@ impl QueueHandle {
 impl Drop for QueueHandle {
     fn drop(&mut self) {
         if self.check_process().is_err() {
-            // The threads to wait for do not exist here, and the files belong to the parent process.
+            // In a forked process, leak the queue: its threads cannot be joined here, and its files
+            // belong to the parent.
             let open = self.open.get_mut().unwrap_or_else(PoisonError::into_inner);
             std::mem::forget(open.take());
         }
@@ -444,7 +451,7 @@ fn check_counts(task: &NewTask) -> Result<(), CallError> {
             task.inputs.len()
         )));
     }
-    // Consecutive numbers need not have consecutive ids, so each task counts.
+    // Count every task in a range, because consecutive numbers need not map to consecutive ids.
     let counts = task
         .dependencies
         .iter()
@@ -460,7 +467,7 @@ fn check_counts(task: &NewTask) -> Result<(), CallError> {
     Ok(())
 }
 
-/// The time that a master may take by default to answer for the first time.
+/// Default timeout for the initial connection to the master.
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The most templates to intern.
+/// Maximum number of interned templates.
 const TEMPLATES_MAX: usize = 256;

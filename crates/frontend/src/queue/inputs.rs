@@ -20,15 +20,17 @@ use crate::describe::ensemble::directory_files::{
 };
 use crate::describe::ensemble::generated_files::{copy_piece, write_archive};
 
-/// The inputs of a queue.
+/// Hashes a queue's input files, and holds *buffers*: reference-counted temporary files for
+/// in-memory data, archives and byte ranges.
 #[derive(Debug)]
 pub struct QueueInputs {
     hashes: HashCache,
-    /// The digests of buffers that the library has written itself. Their names are never used again.
+    /// The digests of buffer files that the client library wrote. They never go stale, because the
+    /// names are not reused.
     library_buffers: BTreeMap<PathBuf, Digest>,
-    /// The directory for contents from memory until the master has them.
+    /// The directory that holds the buffers until they are uploaded.
     dir: PathBuf,
-    /// The reference count of each in-memory buffer: how many unsubmitted tasks need it.
+    /// The reference count of each buffer: how many unsubmitted tasks need it.
     buffers: BTreeMap<Digest, u32>,
     /// Cached directory archives, each of which holds one reference in `buffers`.
     directories: PackedDirectories,
@@ -42,8 +44,7 @@ pub struct QueueInput {
     pub path: PathBuf,
     /// The input's kind in the sandbox, unless the application chooses another.
     pub kind: InputKind,
-    /// Whether the input came from memory and must be released with
-    /// [`QueueInputs::release_buffers`].
+    /// Whether the input is a buffer, which must be released with [`QueueInputs::release_buffers`].
     pub is_buffer: bool,
 }
 
@@ -98,7 +99,8 @@ impl QueueInputs {
         }
         let file = File::open(path)?;
         let (digest, _) = hash_open_file(file.try_clone()?)?;
-        // A failure is harmless, because the master's store then hashes the file again.
+        // Mark the file with its digest. A failure is harmless, because the master's store then
+        // hashes the file again.
         seal(&file, digest).ok();
         if self.library_buffers.len() >= HASHED_FILES_MAX {
             self.library_buffers.clear();
@@ -107,8 +109,8 @@ impl QueueInputs {
         Ok(digest)
     }
 
-    /// Adds a directory with all that is below it. Returns the inputs with their names in it; archives, which are unpacked
-    /// there, have none.
+    /// Adds a directory recursively. Returns each input with its name relative to the directory.
+    /// Archives have an empty name, because they are unpacked into the directory itself.
     ///
     /// # Errors
     /// Fails if an entry cannot be read, or the directory is too large.
@@ -123,36 +125,36 @@ impl QueueInputs {
             let name = os_text::encode_except(&file.name, char::is_control).into_owned();
             inputs.push((name, self.add_file(&file.path)?));
         }
-        let (earlier, mut archives) = (self.directories.take(path), Vec::new());
-        let packed = archived.iter().try_for_each(|entries| {
+        let (cached_archives, mut archives) = (self.directories.take(path), Vec::new());
+        let pack_result = archived.iter().try_for_each(|entries| {
             let stamp = stamp_of(entries)?;
-            let file = match earlier
+            let file = match cached_archives
                 .iter()
                 .find(|archive| stamp.is_some() && archive.stamp == stamp)
             {
-                Some(known) => self.share_archive(known.file).file,
+                Some(cached) => self.share_archive(cached.file).file,
                 None => self.add_archive(entries)?.file,
             };
             archives.push(KnownArchive { stamp, file });
             io::Result::Ok(())
         });
-        if packed.is_ok() {
-            let shared = archives
+        if pack_result.is_ok() {
+            let archive_inputs = archives
                 .iter()
                 .map(|archive| self.share_archive(archive.file));
-            inputs.extend(shared.map(|input| (String::new(), input)));
+            inputs.extend(archive_inputs.map(|input| (String::new(), input)));
         }
-        let dropped = self.directories.insert(path, archives);
+        let evicted = self.directories.insert(path, archives);
         self.release_buffers(
-            earlier
+            cached_archives
                 .iter()
-                .chain(&dropped)
+                .chain(&evicted)
                 .map(|archive| archive.file.digest),
         );
-        packed.map(|()| inputs)
+        pack_result.map(|()| inputs)
     }
 
-    /// Adds an archive of entries. It is released as contents from memory.
+    /// Writes `entries` to an archive, and adds it as a buffer.
     pub(super) fn add_archive(&mut self, entries: &[ArchiveEntry]) -> io::Result<QueueInput> {
         let archive = tempfile::NamedTempFile::new_in(&self.dir)?;
         write_archive(entries, archive.reopen()?)?;
@@ -199,7 +201,7 @@ impl QueueInputs {
         })
     }
 
-    /// Adds the bytes of a file from `first` to `last`. They are released like an in-memory buffer.
+    /// Adds bytes `first..=last` of a file as a buffer.
     ///
     /// # Errors
     /// Fails if the file cannot be read or is too short, or the copy cannot be written.
@@ -226,14 +228,14 @@ impl QueueInputs {
         })
     }
 
-    /// Releases in-memory buffers that the master has, or that are not needed.
+    /// Drops one reference to each buffer, and deletes the buffers that are no longer needed.
     pub fn release_buffers(&mut self, buffers: impl IntoIterator<Item = Digest>) {
         for digest in buffers {
             if let Some(count) = self.buffers.get_mut(&digest) {
                 *count -= 1;
                 if *count == 0 {
                     self.buffers.remove(&digest);
-                    // A file that stays is removed with the directory.
+                    // Ignore errors, because a leftover file is removed with the directory.
                     drop(fs::remove_file(self.buffer_path(digest)));
                 }
             }
@@ -245,5 +247,5 @@ impl QueueInputs {
     }
 }
 
-/// Files whose digests are kept in memory; beyond that, files are hashed again.
+/// Maximum number of file digests cached in memory.
 const HASHED_FILES_MAX: usize = 100_000;

@@ -1,8 +1,9 @@
-//! Task keys in wire version 9, where the client looks up keys instead of the master.
+//! Task keys in wire version 9, where the client looks up keys instead of the master. A key lets a
+//! restarted application reuse an earlier task instead of running it again.
 //!
-//! The master stores the keyed tasks of one person and category as one submit, with a digest per
-//! task. Existing tasks in this form can be resumed at any master, but new tasks are submitted this
-//! way only to a version 9 master.
+//! The master stores the keyed tasks of one user and category as one *submit*, a group in which
+//! each task has a row number and a digest. Existing tasks in this form can be resumed at any
+//! master, but new tasks are submitted this way only to a version 9 master.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,7 +19,7 @@ use crate::describe::task_options::identity_of;
 use super::PendingTask;
 use crate::{Client, ClientError};
 
-/// What the master has of the keyed submits that this queue has used.
+/// Cache of the master's keyed submits that this queue has used.
 #[derive(Debug, Default)]
 pub(super) struct LegacyKeys {
     submits: BTreeMap<SubmitKey, KeyedSubmit>,
@@ -45,7 +46,8 @@ pub(super) enum Earlier {
 }
 
 impl LegacyKeys {
-    /// Takes the earlier task of a task's key. Its dependencies must have the master's ids.
+    /// Finds and removes the earlier task with the same key as `task`. The dependencies of `task`
+    /// must already be resolved to the master's ids.
     pub async fn take_earlier(
         &mut self,
         client: &Client,
@@ -55,30 +57,32 @@ impl LegacyKeys {
             return Ok(Earlier::None);
         };
         let submit = match self.submits.entry(submit_key(&task.template)) {
-            Entry::Occupied(known) => known.into_mut(),
+            Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(new) => {
                 let submit = KeyedSubmit::read(client, *new.key()).await?;
                 new.insert(submit)
             }
         };
-        let Some((its_digest, id, state)) = submit.earlier.remove(&(digest >> OPTION_BITS)) else {
+        let Some((earlier_digest, id, state)) = submit.earlier.remove(&(digest >> OPTION_BITS)) else {
             return Ok(Earlier::None);
         };
-        // Task numbers only grow, so a predecessor with a greater one has been submitted again.
+        // The earlier task is stale if a predecessor has a higher id, because that predecessor was
+        // resubmitted after it.
         let is_current = task
             .body
             .dependencies
             .iter()
-            .all(|awaited| awaited.last < id);
+            .all(|dependency| dependency.last < id);
         let is_usable = [KnownState::Open, KnownState::Done].contains(&state);
-        Ok(if is_current && is_usable && its_digest == digest {
+        Ok(if is_current && is_usable && earlier_digest == digest {
             Earlier::Continued(id)
         } else {
             Earlier::Replaced(id)
         })
     }
 
-    /// Returns the template and the rows with which tasks of one template are submitted, if they have keys.
+    /// Returns the template and the `(row, digest)` pairs with which to submit `tasks`, which share
+    /// a template. Returns `None` if they have no keys.
     pub fn rows_of(&mut self, tasks: &[PendingTask]) -> Option<(Template, Vec<(u64, u64)>)> {
         let digests: Vec<u64> = tasks.iter().map(digest_of).collect::<Option<_>>()?;
         let template = &tasks.first()?.template;
@@ -110,7 +114,8 @@ impl KeyedSubmit {
             .unwrap_or(0);
         let tasks: TaskSet = runs.iter().map(|run| run.range()).collect();
         let states = client.durable_states(&tasks).await?.unwrap_or_default();
-        // A task that `muster retry` has submitted again has its row, and no digest.
+        // Look digests up by row, because a task resubmitted by `muster retry` keeps its row but
+        // has no digest.
         let digests = runs
             .iter()
             .filter(|run| run.digest != 0)
@@ -119,12 +124,12 @@ impl KeyedSubmit {
         let mut earlier = BTreeMap::new();
         for run in &runs {
             for (task, row) in tasks_of(run.range()).zip(run.row..) {
-                let found = states.get(states.partition_point(|state| state.range.1 < task));
-                let untaken =
-                    found.filter(|found| found.is_undelivered || found.state == KnownState::Open);
-                match (digests.get(&row), untaken) {
-                    (Some(digest), Some(found)) => {
-                        earlier.extend([(digest >> OPTION_BITS, (*digest, task, found.state))])
+                let task_state = states.get(states.partition_point(|state| state.range.1 < task));
+                let uncollected =
+                    task_state.filter(|task_state| task_state.is_undelivered || task_state.state == KnownState::Open);
+                match (digests.get(&row), uncollected) {
+                    (Some(digest), Some(task_state)) => {
+                        earlier.extend([(digest >> OPTION_BITS, (*digest, task, task_state.state))])
                     }
                     (Some(digest), None) => {
                         earlier.remove(&(digest >> OPTION_BITS));
@@ -137,8 +142,8 @@ impl KeyedSubmit {
     }
 }
 
-/// Returns the key of the submit that has the keyed tasks of a template. Tasks with limits have a
-/// submit for each set of options, as tasks without keys do.
+/// Returns the key of the submit for a template's keyed tasks. As for unkeyed tasks, a template
+/// with a concurrency or rate limit gets a separate submit for each set of options.
 fn submit_key(template: &Template) -> SubmitKey {
     let mut bytes = format!("keyed tasks of {}", template.category).into_bytes();
     if template.running_max.is_some() || template.start_interval.is_some() {
@@ -152,14 +157,15 @@ fn submit_key(template: &Template) -> SubmitKey {
     SubmitKey(key)
 }
 
-/// Returns what identifies a task with a key. The high bits stand for the key, the low ones for the
-/// command and all options. Inputs are left out, because an output of a predecessor may be a file by now.
+/// Returns the digest of a keyed task. The high bits hash the key, and the low bits hash the
+/// command and options. Inputs are left out, because what was a predecessor's output may be a local
+/// file on the next run.
 fn digest_of(task: &PendingTask) -> Option<u64> {
     let (key, body) = (task.key.as_ref()?, &task.body);
     let options = Template {
         inputs: Vec::new(),
         body_needs: Capabilities::default(),
-        // Each process marks its directory anew.
+        // Ignore the in-place settings, because each process creates its own directory marker.
         in_place: None,
         software: None,
         ..identity_of(&task.template)
@@ -171,19 +177,19 @@ fn digest_of(task: &PendingTask) -> Option<u64> {
     tagged::append(&(key, options, is_in_place), &mut bytes);
     tagged::append(&(&body.argv, &body.outputs, software), &mut bytes);
     let digest = hash(key.as_bytes()) << OPTION_BITS | hash(&bytes) >> (u64::BITS - OPTION_BITS);
-    // Zero stands for no digest.
+    // Avoid zero, which means "no digest".
     Some(digest.max(1))
 }
 
 fn hash(bytes: &[u8]) -> u64 {
-    let mut first = [0; 8];
+    let mut prefix = [0; 8];
     blake3::Hasher::new()
         .update(bytes)
         .finalize_xof()
-        .fill(&mut first);
-    u64::from_le_bytes(first)
+        .fill(&mut prefix);
+    u64::from_le_bytes(prefix)
 }
 
-/// The low bits of a digest, which hash the options. A collision in the remaining key bits only
+/// Number of low digest bits that hash the options. A collision in the remaining key bits only
 /// makes a task run again.
 const OPTION_BITS: u32 = 28;

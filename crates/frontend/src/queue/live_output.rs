@@ -16,7 +16,7 @@ use super::QueueState;
 /// An output to follow while its task runs.
 #[derive(Clone, Debug)]
 pub struct WatchedOutput {
-    /// The stream, or the file in the sandbox.
+    /// Standard output, standard error, or a file in the task's directory.
     pub source: OutputSource,
     pub receiver: OutputReceiver,
 }
@@ -30,23 +30,22 @@ pub enum OutputReceiver {
     Program,
 }
 
-/// A part of what a running task has written.
+/// A chunk of a running task's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WrittenPart {
-    /// The queue's number of the task.
+    /// The task's number in the queue.
     pub number: u64,
-    /// The stream or file.
     pub source: OutputSource,
-    /// The part, with its position and the attempt that wrote it.
+    /// The data, with its offset and the attempt that wrote it.
     pub chunk: OutputChunk,
 }
 
 /// A submitted task with watched outputs.
 #[derive(Debug)]
 pub(super) struct WatchedTask {
-    /// The queue's number of the task.
+    /// The task's number in the queue.
     pub number: u64,
-    /// The master's id of the task.
+    /// The task's id at the master.
     pub id: TaskId,
     pub outputs: Vec<WatchedOutput>,
 }
@@ -54,7 +53,8 @@ pub(super) struct WatchedTask {
 /// Reads watched outputs, and remembers how much of each was received.
 #[derive(Debug, Default)]
 pub struct LiveOutputReader {
-    /// The tasks that ran when they were last read, by number, with the progress of each output.
+    /// The progress of each output of the tasks that were running in the last round, by task
+    /// number.
     running: BTreeMap<u64, Vec<OutputProgress>>,
     /// The last task that was polled, after which the next round continues.
     last_asked: u64,
@@ -80,8 +80,8 @@ impl LiveOutputReader {
         state: &QueueState,
     ) -> Result<(), ClientError> {
         let mut running = std::mem::take(&mut self.running);
-        let known: Vec<u64> = running.keys().copied().collect();
-        let tasks = state.watched_tasks(&known, self.last_asked);
+        let running_numbers: Vec<u64> = running.keys().copied().collect();
+        let tasks = state.watched_tasks(&running_numbers, self.last_asked);
         self.last_asked = tasks.last().map_or(0, |task| task.number);
         for group in tasks.chunks(READS_AT_ONCE) {
             let reads = group.iter().map(|task| {
@@ -99,7 +99,8 @@ impl LiveOutputReader {
     }
 }
 
-/// Reads the outputs of a task, and returns their progress. It is empty if the task has not run.
+/// Reads new output of a task, and returns the updated progress. The progress is empty if the task
+/// has not started.
 async fn read_task(
     client: &Client,
     state: &QueueState,
@@ -108,9 +109,9 @@ async fn read_task(
 ) -> Result<Vec<OutputProgress>, ClientError> {
     for (index, output) in task.outputs.iter().enumerate() {
         for _ in 0..CHUNKS_PER_TURN {
-            let known = progress.get(index).copied().unwrap_or_default();
+            let received = progress.get(index).copied().unwrap_or_default();
             let source = output.source.clone();
-            let chunk = match client.read_output(task.id, source, known.bytes).await? {
+            let chunk = match client.read_output(task.id, source, received.bytes).await? {
                 Ok(chunk) => chunk,
                 Err(OutputUnavailable::NoFile) => break,
                 Err(
@@ -119,7 +120,8 @@ async fn read_task(
                     | OutputUnavailable::Unknown,
                 ) => return Ok(progress),
             };
-            // No other work runs until the next request, so the final output is never overwritten.
+            // Stop if the task has ended, so that its final output is not overwritten. It cannot
+            // end between this check and the write, because there is no `await` in between.
             if !state.is_open(task.id) {
                 return Ok(Vec::new());
             }
@@ -133,11 +135,12 @@ async fn read_task(
 }
 
 impl OutputProgress {
-    /// Passes a chunk on if it continues what was received; returns whether there may be more.
+    /// Calls `forward` with the chunk if it directly follows the bytes received so far. Returns
+    /// whether to read again.
     fn receive(
         &mut self,
         chunk: &OutputChunk,
-        pass: impl FnOnce(&OutputChunk) -> io::Result<()>,
+        forward: impl FnOnce(&OutputChunk) -> io::Result<()>,
     ) -> bool {
         if self.attempt_no != Some(chunk.attempt_no) {
             *self = OutputProgress {
@@ -146,10 +149,11 @@ impl OutputProgress {
             };
         }
         if chunk.at != self.bytes {
-            // Another attempt starts at byte 0. A file that has become shorter is downloaded when its task has ended.
+            // For a new attempt, read again from byte 0. Otherwise the file has shrunk, so leave it
+            // to the final download.
             return self.bytes == 0;
         }
-        if chunk.bytes.is_empty() || pass(chunk).is_err() {
+        if chunk.bytes.is_empty() || forward(chunk).is_err() {
             return false;
         }
         self.bytes += chunk.bytes.len() as u64;
@@ -209,5 +213,5 @@ async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output>
 
 /// How many tasks are read concurrently, to hide the round-trip time to a distant master.
 const READS_AT_ONCE: usize = 32;
-/// The most chunks of one output that are read per round.
+/// Maximum number of chunks read from one output per round.
 const CHUNKS_PER_TURN: usize = 16;

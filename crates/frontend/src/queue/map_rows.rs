@@ -1,4 +1,7 @@
-//! Connects the tasks of a queue with the recorded maps that they belong to.
+//! Links queue tasks to the calls of Python's `muster.map` that created them.
+//!
+//! Each call (a *map*) has a run record on disk, with one *row* per task. This module adds the
+//! tasks' ids and results to that record.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -18,14 +21,14 @@ use crate::records::signer::Signer;
 use crate::run::{MapResult, MapRun};
 use crate::{Client, StreamContents};
 
-/// The map and the row of each open task that has one, by the task's number in the queue.
+/// The map and row of each unfinished map task, keyed by the task's number in the queue.
 #[derive(Debug, Default)]
 pub struct MapRows(Mutex<HashMap<u64, MapRow>>);
 
 type MapRow = (Arc<MapRun>, u64);
 
 impl MapRows {
-    /// Notes that the task `number` will be submitted for a `row` of a map, counted from 1.
+    /// Registers task `number` as `row` of a map, counted from 1.
     pub fn insert(&self, number: u64, run: Arc<MapRun>, row: u64) {
         self.lock().insert(number, (run, row));
     }
@@ -35,7 +38,7 @@ impl MapRows {
         self.lock().remove(&number);
     }
 
-    /// Ends the records of all maps, because the queue is closed.
+    /// Releases all maps, which closes their records. Called when the queue closes.
     pub(super) fn clear(&self) {
         self.lock().clear();
     }
@@ -53,7 +56,7 @@ impl MapRows {
             .map(|(run, row)| signer.output_dir(&run.start.locate(""), run.output_dir_of(*row)))
     }
 
-    /// Records the master's ids of tasks, each with its number in the queue.
+    /// Records submitted tasks, given as pairs of master id and queue number.
     pub(super) fn add_submitted(
         &self,
         client: &Client,
@@ -74,8 +77,8 @@ impl MapRows {
         }
     }
 
-    /// Records downloaded results, each with its task's number in the queue. Returns where the
-    /// `unplaced` results are kept, as [`MapRun::add_results`] does.
+    /// Records downloaded results, each paired with its queue number. Like [`MapRun::add_results`],
+    /// returns where the results that could not be written (`unplaced`) are kept.
     pub(super) async fn add_results(
         &self,
         client: &Client,
@@ -97,14 +100,14 @@ impl MapRows {
                 },
             ))
         });
-        let mut keepers = BTreeMap::new();
+        let mut fallback_dirs = BTreeMap::new();
         for (run, results) in group_by_run(rows) {
             match run.add_results(client, results).await {
-                Ok(kept) => keepers.extend(kept),
+                Ok(run_fallback_dirs) => fallback_dirs.extend(run_fallback_dirs),
                 Err(error) => tell(&format!("warning: {error}")),
             }
         }
-        keepers
+        fallback_dirs
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, MapRow>> {
@@ -125,46 +128,46 @@ fn group_by_run<T>(rows: impl Iterator<Item = (Arc<MapRun>, T)>) -> Vec<(Arc<Map
 }
 
 impl EndedTask {
-    /// Returns a recorded success as the result of the queue's task `number`.
+    /// Rebuilds the result of task `number` from a successful task in an earlier run's record.
     pub fn from_record(
         number: u64,
         start: &RunStart,
         planned: &PlannedTask,
-        end: TaskEntry,
+        entry: TaskEntry,
     ) -> EndedTask {
         let mut task = EndedTask {
-            worker: end.worker,
+            worker: entry.worker,
             ..EndedTask::default()
         };
-        (task.record.number, task.record.finished_ms) = (number, end.delivered_ms);
-        (task.usage.wall, task.usage.cpu) = (Span(end.wall_ms * 1_000), Span(end.cpu_ms * 1_000));
-        task.usage.rss_bytes_max = end.memory_bytes;
+        (task.record.number, task.record.finished_ms) = (number, entry.delivered_ms);
+        (task.usage.wall, task.usage.cpu) = (Span(entry.wall_ms * 1_000), Span(entry.cpu_ms * 1_000));
+        task.usage.rss_bytes_max = entry.memory_bytes;
         let files = &mut task.downloaded;
-        if let Some(place) = &end.streams {
+        if let Some(location) = &entry.streams {
             let streams = dirs::state()
                 .ok()
-                .and_then(|state| place.read(&state))
+                .and_then(|state| location.read(&state))
                 .unwrap_or_default();
             files.cut_streams =
-                [0, 1].map(|index| (streams[index].len() as u64) < place.written[index]);
+                [0, 1].map(|index| (streams[index].len() as u64) < location.written[index]);
             [files.stdout, files.stderr] = streams.map(StreamContents::Memory);
         }
-        let places = planned
+        let destinations = planned
             .renamed_outputs
             .iter()
             .map(|(name, path)| (name.as_str(), path))
             .chain([("", &planned.place)]);
-        let outputs = end
+        let outputs = entry
             .touched
             .iter()
             .filter(|_| !start.is_in_place)
             .filter_map(|file| {
                 let path = start.locate(&file.path);
-                let name = places.clone().find_map(|(name, place)| {
+                let name = destinations.clone().find_map(|(name, location)| {
                     Some(
                         Path::new(name)
                             .components()
-                            .chain(path.strip_prefix(start.locate(place)).ok()?.components())
+                            .chain(path.strip_prefix(start.locate(location)).ok()?.components())
                             .collect::<PathBuf>(),
                     )
                 })?;

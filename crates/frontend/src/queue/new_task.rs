@@ -17,7 +17,7 @@ use super::{CallError, OutputDestination};
 use crate::describe::sandbox_path::{is_pattern, parse_sandbox_path};
 use crate::describe::task_options::host_list::check_excluded;
 
-/// The part of a task that it does not share with others.
+/// The per-task part of a submission. Shared settings are in a `Template`.
 #[derive(Clone, Debug, Default)]
 pub struct NewTask {
     /// The program and its arguments.
@@ -27,7 +27,7 @@ pub struct NewTask {
     /// The tasks to wait for, by their numbers in the queue. If `first` is 0, `last` is the
     /// master's id of one task.
     pub dependencies: Vec<Dependency>,
-    /// A note that a later process receives with the outcome.
+    /// Application data that is returned with the outcome, even to a restarted process.
     pub note: Option<String>,
     /// An idempotency key. The master reuses an earlier task with this key if that task is
     /// unchanged. The key is kept until the result is taken and the queue is closed.
@@ -38,7 +38,7 @@ pub struct NewTask {
 #[derive(Clone, Debug)]
 pub struct NewInput {
     pub source: InputSource,
-    /// The name in the sandbox.
+    /// The name in the sandbox, the directory in which the task runs.
     pub name: String,
     /// Defaults to the kind of the source.
     pub kind: Option<InputKind>,
@@ -48,13 +48,13 @@ pub struct NewInput {
 #[derive(Clone, Debug)]
 pub enum InputSource {
     Bytes(bytes::Bytes),
-    /// A file, a directory, a URL, or the reference of an output that stays at a site.
+    /// A file, a directory, a URL, or a reference to an output that is kept at a site.
     Path(PathBuf),
     /// A file or directory that the command names. Its name in the sandbox may begin with `..`.
     Named(PathBuf),
-    /// The software in which the task runs.
+    /// The packaged software environment in which the task runs.
     Software(PathBuf),
-    /// The bytes of a file from the first to the last, both counted from 0.
+    /// An inclusive byte range of a file.
     Piece(PathBuf, (u64, u64)),
 }
 
@@ -65,7 +65,8 @@ pub struct NewOutput {
     pub name: String,
     /// The local destination; `None` if the output is not downloaded.
     pub path: Option<PathBuf>,
-    /// Whether the output must exist. Patterns and the outputs of failures are always optional.
+    /// Whether the output must exist. Patterns, checkpoints and on-failure outputs are always
+    /// optional.
     pub need: OutputNeed,
     pub when: ReturnWhen,
     pub location: OutputLocation,
@@ -84,7 +85,7 @@ impl NewOutput {
     }
 }
 
-/// Returns the outputs of a task, and where they go.
+/// Splits outputs into their declarations for the master and their local destinations.
 pub(super) fn parse_outputs(
     outputs: Vec<NewOutput>,
     template: &Template,
@@ -126,7 +127,7 @@ pub(super) fn parse_outputs(
     outputs.into_iter().map(parse).collect()
 }
 
-/// Returns the template of tasks with one core and a command line of their own.
+/// Returns a one-core template with a dummy command, which each task overrides.
 pub fn default_template() -> Template {
     Template {
         command: Command::Exec(Argv::new(&["/bin/true"]).expect("it is a short word")),
@@ -135,14 +136,15 @@ pub fn default_template() -> Template {
     }
 }
 
-/// Returns the words of a line that needs no shell: an absolute program, and words without meaning to a shell.
+/// Splits `line` into arguments if it needs no shell, that is, if it starts with an absolute path
+/// and has no shell metacharacters.
 pub fn plain_words(line: &str) -> Option<Vec<String>> {
-    let is_plain = |letter: char| letter.is_alphanumeric() || " _./:=,+@%-".contains(letter);
+    let is_plain = |character: char| character.is_alphanumeric() || " _./:=,+@%-".contains(character);
     (line.starts_with('/') && line.chars().all(is_plain))
         .then(|| line.split_whitespace().map(str::to_owned).collect())
 }
 
-/// Returns the words that make a shell run a script.
+/// Returns the arguments that run `script` with `/bin/sh`.
 pub fn shell_words(script: String) -> Vec<String> {
     vec!["/bin/sh".to_owned(), "-c".to_owned(), script]
 }
@@ -165,29 +167,30 @@ pub fn cores_milli(cores: f64) -> Result<u32, CallError> {
 /// Fails if the name is invalid.
 pub fn parse_name(text: &str) -> Result<RelPath, CallError> {
     parse_sandbox_path(text)
-        .map_err(|why| CallError::invalid(format!("{text:?} cannot be a name in a sandbox: {why}")))
+        .map_err(|error| CallError::invalid(format!("{text:?} cannot be a name in a sandbox: {error}")))
 }
 
 /// Parses a command line.
 ///
 /// # Errors
 /// Fails if the command is empty or too long.
-pub fn parse_command(list: &[String]) -> Result<Argv, CallError> {
-    if list.first().is_none_or(String::is_empty) {
+pub fn parse_command(arguments: &[String]) -> Result<Argv, CallError> {
+    if arguments.first().is_none_or(String::is_empty) {
         return Err(CallError::invalid("a task needs a command"));
     }
-    Argv::new(list)
-        .map_err(|why| CallError::invalid(format!("{why}; pass long arguments in a file")))
+    Argv::new(arguments)
+        .map_err(|error| CallError::invalid(format!("{error}; pass long arguments in a file")))
 }
 
-/// Checks the limits for which a master would close the connection.
+/// Checks a template against the protocol's limits. The master would close the connection if they
+/// were exceeded.
 ///
 /// # Errors
 /// Fails if the template exceeds a limit.
 pub fn check_template(template: &Template) -> Result<(), CallError> {
     check_excluded(&template.excluded)?;
-    let pairs = template.environment.iter();
-    let is_long = |text: &String| text.len() > TEXT_BYTES_MAX;
+    let variables = template.environment.iter();
+    let is_too_long = |text: &String| text.len() > TEXT_BYTES_MAX;
     if template.environment.len() > ENVIRONMENT_MAX
         || template.policy.preferred.len() > PREFERRED_MAX
     {
@@ -196,15 +199,15 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
              hosts"
         )));
     }
-    if pairs
+    if variables
         .clone()
-        .any(|(name, value)| is_long(name) || is_long(value))
+        .any(|(name, value)| is_too_long(name) || is_too_long(value))
     {
         return Err(CallError::invalid(format!(
             "a variable may have at most {TEXT_BYTES_MAX} bytes; pass longer values in files"
         )));
     }
-    for (name, value) in pairs {
+    for (name, value) in variables {
         if name.is_empty()
             || name.contains('=')
             || name.contains(char::is_control)
@@ -228,7 +231,7 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
             )));
         }
     }
-    if template.features.iter().any(is_long) {
+    if template.features.iter().any(is_too_long) {
         return Err(CallError::invalid(format!(
             "a feature may have at most {TEXT_BYTES_MAX} bytes"
         )));

@@ -1,8 +1,9 @@
-//! Prints the command line's warnings for library users too: discarded files, a missing
-//! environment, and a summary of failures. Each warning goes to standard error once.
+//! Prints the CLI's warnings for library users too: files that a task wrote but did not return,
+//! differences in the worker's environment, and a summary of failures. Each warning goes to
+//! standard error once.
 //!
-//! Work Queue applications and workflows report their own results, so the warnings cover only tasks
-//! that were submitted with options. The C library promises to print nothing, so it gets no notes.
+//! Only tasks from `QueueHandle::submit_with` are covered, because Work Queue applications and
+//! workflow engines report their own results. The C library never prints anything.
 
 use std::collections::HashMap;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -16,7 +17,7 @@ use super::{CheckedOptions, NewTask};
 use crate::receive::failure_reports::FailureReports;
 use crate::receive::notes::{ExpectedEnvironment, Syntax, warn_of_discarded};
 
-/// The notes of one queue.
+/// Collects and prints the warnings for one queue.
 #[derive(Debug, Default)]
 pub(super) struct QueueNotes(Mutex<Notes>);
 
@@ -24,28 +25,29 @@ pub(super) struct QueueNotes(Mutex<Notes>);
 struct Notes {
     syntax: Syntax,
     is_silent: bool,
-    /// The tasks without an outcome, by the queue's numbers.
+    /// The unfinished tasks, by queue number.
     open: HashMap<u64, OpenTask>,
     /// The environment of the last task, which the next task usually shares.
     environment: Arc<ExpectedEnvironment>,
     has_named_discarded: bool,
     has_named_environment: bool,
-    /// The failures since the last summary, and their number.
+    /// The failures since the last summary, and their count.
     failures: (FailureReports, u64),
     summaries: usize,
 }
 
 #[derive(Debug)]
 struct OpenTask {
-    /// The command's words, separated by NUL. `None` for a function call, which raises its own
-    /// exception.
+    /// The command's arguments, separated by NUL. `None` for a function call, whose failure is
+    /// raised as an exception instead.
     command: Option<Box<str>>,
     returns_whole_directory: bool,
     environment: Arc<ExpectedEnvironment>,
 }
 
 impl QueueNotes {
-    /// Chooses the syntax of advice by the kind of library client.
+    /// Sets the kind of library client, which determines whether warnings are printed and how they
+    /// spell options.
     pub fn set_program(&self, program: &str) {
         let mut notes = self.lock();
         notes.is_silent = program == "c";
@@ -61,8 +63,8 @@ impl QueueNotes {
         self.lock().is_silent
     }
 
-    /// Records a task that is being submitted. The queue's own workers inherit the submitter's
-    /// environment, so their environment is not checked.
+    /// Records a task that is being submitted. Skips the environment check for workers that the
+    /// queue started, which inherit the submitter's environment.
     pub fn expect(
         &self,
         number: u64,
@@ -87,7 +89,7 @@ impl QueueNotes {
         if *notes.environment != environment {
             notes.environment = Arc::new(environment);
         }
-        let open = OpenTask {
+        let open_task = OpenTask {
             command: (!is_call).then(|| {
                 task.command
                     .join("\0")
@@ -101,10 +103,10 @@ impl QueueNotes {
                 .any(|output| output.name == WHOLE_DIRECTORY),
             environment: Arc::clone(&notes.environment),
         };
-        notes.open.insert(number, open);
+        notes.open.insert(number, open_task);
     }
 
-    /// Adds the outcome of the task with this number.
+    /// Records the outcome of task `number`, and prints any new warnings.
     pub fn add(&self, number: u64, outcome: &Outcome) {
         let notes = &mut *self.lock();
         let Some(task) = notes.open.remove(&number) else {
@@ -115,13 +117,14 @@ impl QueueNotes {
             .as_ref()
             .filter(|_| !outcome.is_done() && !outcome.is_cancelled())
         {
-            // The report has the master's numbers, which `muster explain` and `muster logs` accept.
+            // Report by the master's task id, because that is what `muster explain` and `muster
+            // logs` accept.
             notes.failures.0.add(outcome, || {
-                let mut words = Vec::from_iter(command.split('\0').map(str::to_owned));
+                let mut arguments = Vec::from_iter(command.split('\0').map(str::to_owned));
                 if outcome.is_in_bash(false) {
-                    "bash".clone_into(&mut words[0]);
+                    "bash".clone_into(&mut arguments[0]);
                 }
-                words
+                arguments
             });
             notes.failures.1 += 1;
         }
@@ -133,12 +136,12 @@ impl QueueNotes {
                 warn_of_discarded(ran, notes.syntax, task.returns_whole_directory, &[])
         {
             notes.has_named_discarded = true;
-            let place = if task.command.is_none() {
+            let hint = if task.command.is_none() {
                 " in with_files()"
             } else {
                 ""
             };
-            tell(&format!("warning: {warning}{place}"));
+            tell(&format!("warning: {warning}{hint}"));
         }
         if !notes.has_named_environment
             && let Some(warning) = task.environment.compare(ran, notes.syntax)
@@ -148,8 +151,8 @@ impl QueueNotes {
         }
     }
 
-    /// Prints the failures since the last summary. An application that waits for one task at a time
-    /// gets only the first summaries, and one for the rest when it closes the queue.
+    /// Prints the failures since the last summary. After `SUMMARIES_MAX` summaries, the rest waits
+    /// until the queue closes, so that an application that runs one task at a time is not flooded.
     pub fn summarize(&self, is_closing: bool) {
         let notes = &mut *self.lock();
         if notes.failures.1 > 0 && (is_closing || notes.summaries < SUMMARIES_MAX) {
@@ -170,17 +173,17 @@ impl QueueNotes {
 
 /// Prints a message to standard error, ignoring write errors.
 pub(super) fn tell(message: &str) {
-    // On a terminal, it replaces a progress line.
-    let start = if io::stderr().is_terminal() {
+    // On a terminal, erase any progress line first.
+    let clear_line = if io::stderr().is_terminal() {
         "\r\x1b[K"
     } else {
         ""
     };
     io::stderr()
-        .write_all(format!("{start}muster: {message}\n").as_bytes())
+        .write_all(format!("{clear_line}muster: {message}\n").as_bytes())
         .ok();
 }
 
 const SUMMARIES_MAX: usize = 20;
-/// The most characters kept of a command, which is more than a summary shows.
+/// Maximum number of characters stored per command. A summary shows fewer.
 const COMMAND_CHARS_MAX: usize = 200;

@@ -12,9 +12,8 @@ use crate::StreamContents;
 /// A task that has ended.
 #[derive(Debug, Default)]
 pub struct EndedTask {
-    /// The queue's record of the task.
     pub record: QueueTaskRecord,
-    /// The master's number; 0 for a task that no master took.
+    /// The task's id at the master; 0 if it was never submitted.
     pub task: u64,
     /// `None` if the task succeeded.
     pub error: Option<TaskError>,
@@ -34,13 +33,13 @@ pub struct EndedTask {
 /// A queue's record of a task, without its outcome.
 #[derive(Debug, Default)]
 pub struct QueueTaskRecord {
-    /// The queue's number of the task.
+    /// The task's number in the queue.
     pub number: u64,
     /// The submit time in milliseconds since 1970; 0 if an earlier process submitted the task.
     pub submitted_ms: u64,
     /// When the outcome arrived, in milliseconds since 1970.
     pub finished_ms: u64,
-    /// The program's note, if an earlier process submitted the task.
+    /// The application's note, if an earlier process submitted the task.
     pub note: Option<String>,
     /// The tasks whose outputs this task received as inputs.
     pub producers: Vec<muster_proto::TaskId>,
@@ -49,24 +48,26 @@ pub struct QueueTaskRecord {
 /// The downloaded files of a task.
 #[derive(Debug, Default)]
 pub struct DownloadedFiles {
-    /// Outputs that were returned.
     pub outputs: Vec<ReturnedOutput>,
-    /// Outputs that stay at their site: name, and the reference by which tasks get them as inputs.
+    /// The outputs that are kept at their site, each as a name and a reference that other tasks can
+    /// use as an input.
     pub site_outputs: Vec<(String, String)>,
     /// Metadata for readers of `site_outputs`: the names of the executable outputs, and the
     /// references of the archives with symbolic links and empty directories.
     pub site_layout: Vec<String>,
     /// Declared outputs that were not returned.
     pub missing: Vec<String>,
-    /// Sockets, pipes, devices and links that lead elsewhere. They are among the outputs, and are not sent.
+    /// Outputs that were skipped because they are sockets, pipes, devices or links that point
+    /// outside the task's directory.
     pub left_out: Vec<String>,
-    /// Patterns of outputs that match nothing that was returned.
+    /// Output patterns that matched no returned file.
     pub unmatched: Vec<String>,
     pub stdout: StreamContents,
     pub stderr: StreamContents,
-    /// Whether standard output and standard error are incomplete, because they come from a record.
+    /// Whether stdout and stderr are truncated, which can happen if they were restored from a run
+    /// record.
     pub cut_streams: [bool; 2],
-    /// The reason why something could not be downloaded.
+    /// The download error, if any.
     pub error: Option<String>,
 }
 
@@ -88,7 +89,6 @@ pub struct StoredOutput {
     pub name: String,
     /// The location as `SITE:DATA/PATH`, which later tasks can use as an input.
     pub place: String,
-    /// The size of the file in bytes.
     pub bytes: u64,
     /// The BLAKE3 digest of the file's contents.
     pub digest: String,
@@ -111,7 +111,8 @@ impl EndedTask {
         self.record.submitted_ms == 0
     }
 
-    /// Returns the failure that its master has recorded, unless its files could not be downloaded.
+    /// Returns the failure that the master recorded. Returns `None` on success and for local
+    /// errors, such as a failed download.
     pub fn failure(&self) -> Option<&Failure> {
         let Some(TaskError::Failed(failure)) = &self.error else {
             return None;
@@ -164,7 +165,7 @@ impl EndedTask {
         }
     }
 
-    /// A task that was not submitted.
+    /// Creates the result of a task that failed before it was submitted.
     pub fn not_submitted(record: QueueTaskRecord, error: TaskError) -> EndedTask {
         EndedTask {
             record,

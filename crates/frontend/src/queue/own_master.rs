@@ -26,27 +26,26 @@ pub struct MasterSettings {
     pub project: String,
     /// An address of this host, or a name that resolves to one.
     pub host: String,
-    /// The ports to try.
     pub ports: PortRange,
-    /// The directory that contains the directories of queues.
+    /// The parent of the queue's scratch directory.
     pub base: PathBuf,
-    /// The state directory of a project that outlives the process.
+    /// A persistent state directory, if the project should outlive the process.
     pub kept: Option<PathBuf>,
-    /// The directory of the authority; `None` for one that exists as long as the queue.
+    /// The key directory, or `None` to create temporary keys for this queue.
     pub keys: Option<PathBuf>,
-    /// The file in which the master registers for commands of this user.
+    /// The file in which the master registers, so that this user's commands can find it.
     pub register: Option<PathBuf>,
     /// Addresses of the catalog's replicas, if the master registers there.
     pub catalog: Vec<String>,
 }
 
 impl MasterSettings {
-    /// A master that only the workers of its queue reach.
+    /// Returns the settings for a master that only the queue's own workers can reach.
     pub fn private(project: &str) -> Result<MasterSettings, CallError> {
         Ok(MasterSettings::private_below(project, queues_dir()?))
     }
 
-    /// A private master whose files are below `base`.
+    /// Like `private`, but keeps the files below `base`.
     pub fn private_below(project: &str, base: PathBuf) -> MasterSettings {
         MasterSettings {
             project: project.to_owned(),
@@ -60,7 +59,7 @@ impl MasterSettings {
         }
     }
 
-    /// A master that workers with the user's keys reach from any host.
+    /// Returns the settings for a master that accepts workers with the user's keys from any host.
     pub fn listening(project: &str, ports: PortRange) -> Result<MasterSettings, CallError> {
         Ok(MasterSettings {
             host: "0.0.0.0".to_owned(),
@@ -70,7 +69,7 @@ impl MasterSettings {
         })
     }
 
-    /// Makes the master known by a name: on this host, and in a catalog if there is one.
+    /// Makes the master register under `project` on this host, and in the catalog if there is one.
     pub fn register_as(&mut self, project: String, catalog: Vec<String>) -> Result<(), CallError> {
         self.register = Some(state_subdirectory("projects")?.join(&project));
         (self.project, self.catalog) = (project, catalog);
@@ -80,7 +79,7 @@ impl MasterSettings {
     pub(super) fn start(&self) -> Result<QueueParts, CallError> {
         check_project(&self.project)?;
         let scratch = match &self.kept {
-            // A subdirectory, since `muster master` can use the same state directory.
+            // Use a subdirectory, because `muster master` can use the same state directory.
             Some(path) => Scratch::open(&path.join("python"))?,
             None => Scratch::create(&self.base, Cleanup::Remove)?,
         };
@@ -90,7 +89,8 @@ impl MasterSettings {
         };
         let mut share_dir = ShareDir::PerUser;
         if self.keys.is_none() && self.kept.is_none() {
-            // All stores end with the queue, so they need no copies of their own.
+            // Let the master and its workers share files. Their stores are all deleted with the
+            // queue, so none needs its own copy.
             let dir = home_share_dir(&sites_dir(scratch.path(), 0));
             HostShare::create_temporary(&dir).map_err(|source| FileError::new(&dir, source))?;
             share_dir = ShareDir::Path(dir);
@@ -127,15 +127,16 @@ impl MasterSettings {
         let state_dir = self.kept.clone().unwrap_or_else(|| scratch.join("master"));
         let catalog = match (&self.catalog[..], &self.register) {
             ([], Some(_)) => joined::catalog(Some(keys)).unwrap_or_default(),
-            // The master uses local keys, which the federation's catalog does not accept.
-            _ if self.keys.as_deref().is_some_and(|own| own != keys) => Vec::new(),
-            (given, _) => given.to_vec(),
+            // Skip the catalog if the master had to fall back to this host's local keys, which the
+            // catalog does not accept.
+            _ if self.keys.as_deref().is_some_and(|configured_keys| configured_keys != keys) => Vec::new(),
+            (replicas, _) => replicas.to_vec(),
         };
         let mut master = Err(CallError::invalid(
             "the range of ports is empty: the first must not exceed the last",
         ));
         for port in self.ports.0..=self.ports.1 {
-            let started = EmbeddedMaster::start(EmbeddedMasterOptions {
+            let result = EmbeddedMaster::start(EmbeddedMasterOptions {
                 project: self.project.clone(),
                 listen: resolve(&format!("{}:{port}", self.host))?,
                 state_dir: state_dir.clone(),
@@ -150,7 +151,7 @@ impl MasterSettings {
                 catalog: catalog.clone(),
                 share_dir: share_dir.clone(),
             });
-            master = started.map_err(CallError::Master);
+            master = result.map_err(CallError::Master);
             if master.is_ok() {
                 break;
             }
@@ -159,7 +160,7 @@ impl MasterSettings {
     }
 }
 
-/// Creates and returns the directory that contains the directories of this user's queues.
+/// Creates and returns the parent directory of this user's queue directories.
 pub fn queues_dir() -> Result<PathBuf, CallError> {
     let dir = dirs::scratch()
         .map_err(std::io::Error::other)?

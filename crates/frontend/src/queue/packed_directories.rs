@@ -1,7 +1,7 @@
 //! Caches the archives of a queue's input directories until the directories change.
 //!
-//! A task gets its inputs as they are when it is submitted. So a directory is listed for each task,
-//! but its files are read again only if an attribute has changed.
+//! A task must get its inputs as they were at submit time. The directory is therefore listed for
+//! every task, but an archive is rewritten only if the metadata of one of its files has changed.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -15,10 +15,10 @@ use muster_transport::clock::wall_ms;
 
 use crate::describe::ensemble::directory_files::ArchiveEntry;
 
-/// The archives of the latest directories. Each is a buffer of the queue.
+/// An LRU cache of directory archives. `QueueInputs` owns the archive files.
 #[derive(Debug, Default)]
 pub(super) struct PackedDirectories {
-    /// In least recently used order.
+    /// The cached directories, least recently used first.
     known: VecDeque<KnownDirectory>,
 }
 
@@ -28,10 +28,11 @@ struct KnownDirectory {
     archives: Vec<KnownArchive>,
 }
 
-/// An archive, and the attributes that its entries had before it was written.
+/// An archive, with a digest of its entries' metadata from before it was written.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KnownArchive {
-    /// None if an entry was too recent: a write in the same tick would leave the same attributes.
+    /// `None` if an entry had only just changed, because another write in the same clock tick would
+    /// go unnoticed.
     pub stamp: Option<blake3::Hash>,
     pub file: FileRef,
 }
@@ -39,12 +40,12 @@ pub(super) struct KnownArchive {
 impl PackedDirectories {
     /// Removes a directory, and returns its archives.
     pub fn take(&mut self, path: &Path) -> Vec<KnownArchive> {
-        let at = self
+        let index = self
             .known
             .iter()
             .rposition(|directory| directory.path == path);
-        let known = at.and_then(|at| self.known.remove(at));
-        known
+        let cached = index.and_then(|index| self.known.remove(index));
+        cached
             .map(|directory| directory.archives)
             .unwrap_or_default()
     }
@@ -52,9 +53,9 @@ impl PackedDirectories {
     /// Adds a directory. Returns the archives of the earlier directories that are evicted as a
     /// result.
     pub fn insert(&mut self, path: &Path, archives: Vec<KnownArchive>) -> Vec<KnownArchive> {
-        let mut dropped = Vec::new();
+        let mut evicted = Vec::new();
         while self.known.len() >= DIRECTORIES_MAX || self.bytes() > EARLIER_BYTES_MAX {
-            dropped.extend(
+            evicted.extend(
                 self.known
                     .pop_front()
                     .into_iter()
@@ -63,7 +64,7 @@ impl PackedDirectories {
         }
         let path = path.to_owned();
         self.known.push_back(KnownDirectory { path, archives });
-        dropped
+        evicted
     }
 
     fn bytes(&self) -> u64 {
@@ -72,7 +73,8 @@ impl PackedDirectories {
     }
 }
 
-/// Returns a digest of the attributes of entries; none if one has changed a moment ago.
+/// Returns a digest of the entries' metadata, or `None` if a file changed too recently for its
+/// timestamp to be reliable.
 pub(super) fn stamp_of(entries: &[ArchiveEntry]) -> io::Result<Option<blake3::Hash>> {
     let settled_ns = i128::from(wall_ms()) * 1_000_000 - SETTLED_NS;
     let mut hasher = blake3::Hasher::new();
@@ -83,8 +85,8 @@ pub(super) fn stamp_of(entries: &[ArchiveEntry]) -> io::Result<Option<blake3::Ha
             hasher.update(format!("{entry:?}").as_bytes());
             continue;
         };
-        let found = fs::metadata(path)?;
-        let changed_ns = i128::from(found.ctime()) * 1_000_000_000 + i128::from(found.ctime_nsec());
+        let metadata = fs::metadata(path)?;
+        let changed_ns = i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
         if changed_ns > settled_ns {
             return Ok(None);
         }
@@ -92,14 +94,14 @@ pub(super) fn stamp_of(entries: &[ArchiveEntry]) -> io::Result<Option<blake3::Ha
             .update(name)
             .update(&[0])
             .update(&changed_ns.to_le_bytes());
-        for number in [found.dev(), found.ino(), found.len()] {
+        for number in [metadata.dev(), metadata.ino(), metadata.len()] {
             hasher.update(&number.to_le_bytes());
         }
     }
     Ok(Some(hasher.finalize()))
 }
 
-/// The most directories to cache.
+/// Maximum number of cached directories.
 const DIRECTORIES_MAX: usize = 64;
 /// The maximum total size of the archives, not counting the most recent directory.
 const EARLIER_BYTES_MAX: u64 = 1 << 30;

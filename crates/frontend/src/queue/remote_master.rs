@@ -1,4 +1,4 @@
-//! Finds the master of a queue that runs in another process.
+//! Finds the master for a queue that connects to a master in another process.
 
 use std::net::SocketAddr;
 use std::path::{self, Path, PathBuf};
@@ -20,17 +20,18 @@ use crate::records::{dirs, site_keys};
 pub struct RemoteMaster {
     /// The directory of the federation's keys; by default the user's.
     pub keys: Option<PathBuf>,
-    /// Addresses of the catalog's replicas, with commas; by default `MUSTER_CATALOG`.
+    /// Comma-separated addresses of the catalog's replicas; by default `MUSTER_CATALOG`.
     pub catalog: Option<String>,
-    /// The directory that contains the directories of queues; by default [`queues_dir`].
+    /// The parent of the queue's scratch directory; by default [`queues_dir`].
     pub base: Option<PathBuf>,
-    /// The time that the master may be unreachable; by default as long as for a command, and a
-    /// minute for its first answer. A given time also applies to the catalog's first answer.
+    /// How long the master may be unreachable. The default is one minute for the initial
+    /// connection, and `RECONNECT_TIMEOUT` afterwards. An explicit value also applies to the
+    /// catalog lookup.
     pub reconnect_timeout: Option<Duration>,
 }
 
 impl RemoteMaster {
-    /// Finds the master of a project, which may be given as `HOST:PORT`.
+    /// Finds the master. `project` is a project name or `HOST:PORT`.
     pub(super) fn find(self, project: &str) -> Result<QueueParts, CallError> {
         let keys = self
             .keys
@@ -52,9 +53,9 @@ impl RemoteMaster {
         let catalog = Some(catalog)
             .filter(|replicas| !replicas.is_empty())
             .or_else(|| joined::catalog(Some(&keys)));
-        let is_here = check_project(project).is_ok()
+        let is_on_this_host = check_project(project).is_ok()
             && find_on_this_host(project).ok().flatten() == Some(address);
-        let keys = is_here
+        let keys = is_on_this_host
             .then(|| local_keys_of(project, Some(&keys)))
             .flatten()
             .unwrap_or(keys);
@@ -74,7 +75,7 @@ impl RemoteMaster {
     }
 }
 
-/// Returns the address of a project's master. The catalog has `timeout` to answer.
+/// Returns the address of a project's master, waiting up to `timeout` for the catalog.
 fn look_up(
     project: &str,
     catalog: Vec<String>,
@@ -82,17 +83,17 @@ fn look_up(
     timeout: Duration,
 ) -> Result<SocketAddr, CallError> {
     check_project(project)?;
-    let not_listed = if catalog.is_empty() {
+    let catalog_note = if catalog.is_empty() {
         ""
     } else {
         "the catalog knows no such project, and "
     };
-    let found = find_project(project, catalog, keys.to_owned(), timeout);
-    let found =
-        found.map_err(|error| CallError::NotFound(format!("{error} ({})", error.code())))?;
-    found.ok_or_else(|| {
+    let lookup = find_project(project, catalog, keys.to_owned(), timeout);
+    let lookup =
+        lookup.map_err(|error| CallError::NotFound(format!("{error} ({})", error.code())))?;
+    lookup.ok_or_else(|| {
         CallError::NotFound(format!(
-            "{not_listed}no master of project {project} runs under your name on this host: \
+            "{catalog_note}no master of project {project} runs under your name on this host: \
              start one with muster master --project {project}, or pass HOST:PORT"
         ))
     })

@@ -1,5 +1,9 @@
 //! Exchanges a queue's tasks and outcomes with the master, in concurrent loops that share one
 //! client.
+//!
+//! The application refers to a task by its *number* in the queue, and the master by its *id*. A
+//! task may have a *key*, by which a restarted application gets an earlier task's result instead of
+//! running it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
@@ -43,19 +47,21 @@ pub(super) struct QueueSession<'a> {
     inputs: Arc<Mutex<QueueInputs>>,
     url_inputs: Arc<UrlInputs>,
     master_use: MasterUse,
-    /// The name of a shared master in records; empty if the queue has its own master.
+    /// The master's name for run records. Empty if the queue has its own master.
     master_name: String,
     has_dormant_tasks: bool,
     receiver: OutcomeReceiver,
-    /// Signs the directory of tasks, at a master whose results a `muster wait` may take.
+    /// Signs the tasks' output directories, so that `muster wait` can deliver their results. Set
+    /// only for a shared master.
     signer: Option<Signer>,
 }
 
-/// The position at which the next submit continues.
+/// The state that is carried from one submit to the next.
 #[derive(Default)]
 pub(super) struct SubmitPosition {
     pub(super) log: SubmissionLog,
-    /// The id that the next task gets. Only known, and only needed for the log, if the queue has the master to itself.
+    /// The id that the next task will get, for the submission log. Valid only if the queue has its
+    /// own master.
     pub(super) next_task: TaskId,
     pub(super) keys: TaskKeys,
     legacy_keys: LegacyKeys,
@@ -92,33 +98,35 @@ impl QueueSession<'_> {
 
     /// Serves the queue until it is closed.
     pub(super) async fn run(self, mut position: SubmitPosition) -> Result<(), QueueError> {
-        let ended = tokio::select! {
-            ended = self.handle_requests(&mut position) => ended,
-            ended = self.receive_outcomes() => ended,
-            ended = self.acknowledge_outcomes() => ended,
-            ended = self.read_live_output() => ended,
+        let result = tokio::select! {
+            result = self.handle_requests(&mut position) => result,
+            result = self.receive_outcomes() => result,
+            result = self.acknowledge_outcomes() => result,
+            result = self.read_live_output() => result,
             never = self.report_obstacles() => match never {},
         };
         self.state.notes.summarize(true);
-        ended?;
-        let released = ReleaseKeys {
+        result?;
+        let release_request = ReleaseKeys {
             tasks: position.keys.released(self.state.taken_tasks()),
-            // No other program has keys at this master.
+            // On the queue's own master, release the keys of all delivered tasks, because no other
+            // application uses them.
             includes_delivered: self.master_use == MasterUse::Exclusive,
         };
         let close = async {
             self.acknowledge_accepted().await?;
             if self.client.supports_task_keys() {
-                self.client.release_keys(released).await?;
+                self.client.release_keys(release_request).await?;
             }
             self.client.close().await;
             Ok(())
         };
-        // All tasks are durable. A master that is away sends the last outcomes again.
+        // A timeout is harmless: all tasks are durable, and the master resends any unacknowledged
+        // outcomes later.
         timeout(CLOSE_TIMEOUT, close).await.unwrap_or(Ok(()))
     }
 
-    /// Handles the program's requests until it closes the queue.
+    /// Handles the application's requests until it closes the queue.
     async fn handle_requests(&self, position: &mut SubmitPosition) -> Result<(), QueueError> {
         let (mut cancelled, mut next_group) = (BTreeSet::new(), interval(GROUP_POLL_INTERVAL));
         next_group.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -132,7 +140,7 @@ impl QueueSession<'_> {
                 }
             }
             for request in requests {
-                // A reply cannot be sent if the caller has stopped waiting.
+                // Ignore errors when replying, which only mean that the caller has stopped waiting.
                 match request {
                     QueueRequest::Submit(task) => position.unsent.unchecked.push_back(*task),
                     QueueRequest::BeginMap(call, reply) => {
@@ -156,12 +164,13 @@ impl QueueSession<'_> {
                         reply.send(()).ok();
                     }
                     QueueRequest::FindData(place, reply) => {
-                        // The master knows which files the earlier tasks will write.
+                        // Submit first, so that the master knows which files the earlier tasks will
+                        // write.
                         self.submit(position, WhenFull::Wait).await?;
                         reply.send(self.client.find_data(place).await?).ok();
                     }
-                    QueueRequest::CheckDestinations(all, reply) => {
-                        reply.send(self.client.check_destinations(&all).await).ok();
+                    QueueRequest::CheckDestinations(destinations, reply) => {
+                        reply.send(self.client.check_destinations(&destinations).await).ok();
                     }
                     QueueRequest::Status(reply) => {
                         self.submit(position, WhenFull::Wait).await?;
@@ -212,8 +221,8 @@ impl QueueSession<'_> {
             .map(|updated| updated.selected))
     }
 
-    /// Cancels the tasks that are not yet in `cancelled`, adds them to it, and returns their
-    /// number. A second cancellation would kill a task before it has saved its files.
+    /// Cancels tasks and returns how many. Skips the tasks already in `cancelled`, because a second
+    /// cancellation would kill a task before it has saved its files.
     async fn cancel(
         &self,
         numbers: &[u64],
@@ -221,16 +230,16 @@ impl QueueSession<'_> {
     ) -> Result<u64, QueueError> {
         let open = self.state.open_tasks(Some(numbers)).into_iter();
         let open = open.flat_map(|(first, last)| (first.0..=last.0).map(TaskId));
-        let new: Vec<TaskId> = open.filter(|task| cancelled.insert(*task)).collect();
-        let count = new.len() as u64;
-        for ranges in to_ranges(new).chunks(RANGES_MAX) {
-            // The outcomes arrive as usual, with any files that the tasks save.
+        let newly_cancelled: Vec<TaskId> = open.filter(|task| cancelled.insert(*task)).collect();
+        let count = newly_cancelled.len() as u64;
+        for ranges in to_ranges(newly_cancelled).chunks(RANGES_MAX) {
+            // Do not wait: the outcomes arrive as usual, with any files that the tasks save.
             self.client.begin_stop(ranges.to_vec()).await?;
         }
         Ok(count)
     }
 
-    /// Ends tasks that the master has never had as cancelled, and returns their number.
+    /// Cancels tasks that were never sent to the master, and returns how many.
     fn cancel_unsent(&self, tasks: Vec<PendingTask>) -> u64 {
         let count = tasks.len() as u64;
         for task in tasks {
@@ -239,8 +248,8 @@ impl QueueSession<'_> {
         count
     }
 
-    /// Returns which of these tasks a worker or foreman has. Masters of earlier releases do not
-    /// report this.
+    /// Returns which of these tasks are leased to a worker or foreman. Older masters do not report
+    /// this.
     async fn find_running(&self, numbers: &[u64]) -> Result<Vec<u64>, QueueError> {
         let mut running = Vec::new();
         for (first, last) in self.state.open_tasks(Some(numbers)) {
@@ -271,21 +280,21 @@ impl QueueSession<'_> {
             self.submit_part(waiting, position, when_full).await?;
         }
         loop {
-            let part = self.check_next_part(position).await?;
-            if part.is_empty() {
+            let ready_tasks = self.check_next_part(position).await?;
+            if ready_tasks.is_empty() {
                 return Ok(());
             }
-            self.submit_part(part, position, when_full).await?;
+            self.submit_part(ready_tasks, position, when_full).await?;
         }
     }
 
-    /// Takes unchecked tasks, stopping at the first task with an unsent predecessor. Returns the
-    /// tasks that must be sent to the master.
+    /// Resolves the dependencies and keys of queued tasks, stopping at the first task with an
+    /// unsent predecessor. Returns the tasks that must be sent to the master.
     async fn check_next_part(
         &self,
         position: &mut SubmitPosition,
     ) -> Result<Vec<PendingTask>, QueueError> {
-        let (mut part, mut numbers, mut replaced) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let (mut ready_tasks, mut numbers, mut replaced) = (Vec::new(), BTreeSet::new(), Vec::new());
         while let Some(mut task) = position.unsent.unchecked.pop_front() {
             let is_unsent =
                 |number| numbers.contains(&number) || position.unsent.waiting.contains_key(&number);
@@ -325,21 +334,22 @@ impl QueueSession<'_> {
                 Earlier::Continued(_) | Earlier::None => {}
             }
             numbers.insert(task.number);
-            part.push(task);
+            ready_tasks.push(task);
         }
         self.discard(replaced).await?;
-        Ok(part)
+        Ok(ready_tasks)
     }
 
-    /// Submits the next group of tasks that are waiting for free space, if the previous group has
-    /// finished.
+    /// Submits the next group of the tasks that wait for disk space at the master, if the previous
+    /// group has finished.
     async fn submit_next_group(&self, position: &mut SubmitPosition) -> Result<(), QueueError> {
         let unsent = &mut position.unsent;
         unsent.awaited = self.find_open(&unsent.awaited).await?;
         if !unsent.awaited.is_empty() {
             return Ok(());
         }
-        // A master waits for its own deletions only once on each connection.
+        // Start a new bulk connection, because the master waits for pending file deletions only
+        // once per connection.
         self.client.release_files().await;
         let with_inputs = self.find_open(&self.state.tasks_with_inputs()).await?;
         let count = match unsent
@@ -361,14 +371,14 @@ impl QueueSession<'_> {
                 unsent.awaited = with_inputs;
                 return Ok(());
             }
-            // `submit_part` fails the task.
+            // Take just the refused task, which `submit_part` then fails.
             GroupUpload::FirstRefused(_) => 1,
         };
         let group = unsent.take_waiting(count);
         let numbers = Vec::from_iter(group.iter().map(|task| task.number));
         self.submit_part(group, position, WhenFull::Fail).await?;
         if position.unsent.waiting.is_empty() {
-            // The disk may have been full only for a while.
+            // Reset the grouping, because the disk may have been full only temporarily.
             position.unsent.groups = InputGroups::default();
         } else {
             position.unsent.awaited = self.state.open_tasks(Some(&numbers)).into_iter().collect();
@@ -379,11 +389,11 @@ impl QueueSession<'_> {
     /// Returns the `tasks` that have no outcome at the master.
     async fn find_open(&self, tasks: &TaskSet) -> Result<TaskSet, ClientError> {
         let states = self.client.task_states(tasks).await?.into_iter();
-        let open = states.filter(|found| found.state == KnownState::Open);
-        Ok(open.map(|found| found.range).collect())
+        let open = states.filter(|entry| entry.state == KnownState::Open);
+        Ok(open.map(|entry| entry.range).collect())
     }
 
-    /// Returns why a task is refused because of its key, if it is.
+    /// Registers the task's key. Returns an error message if the key cannot be used.
     fn check_key(&self, task: &PendingTask, keys: &mut TaskKeys) -> Option<&'static str> {
         let key = work_key(task)?;
         if !self.client.stores_submits() {
@@ -395,9 +405,9 @@ impl QueueSession<'_> {
         (!is_free).then_some("another open task of this queue has the same key")
     }
 
-    /// Cancels replaced tasks that have legacy keys. A queue with its own master returns their
-    /// outcomes, like any outcome from an earlier process. At a shared master the outcomes are
-    /// dropped.
+    /// Cancels superseded tasks that have wire version 9 keys. A queue with its own master returns
+    /// their outcomes, like any outcome from an earlier process. At a shared master the outcomes
+    /// are dropped.
     async fn discard(&self, mut tasks: Vec<TaskId>) -> Result<(), QueueError> {
         tasks.sort_unstable();
         for ranges in to_ranges(tasks.iter().copied()).chunks(RANGES_MAX) {
@@ -422,20 +432,21 @@ impl QueueSession<'_> {
             Templates::One
         };
         for mut batch in into_batches(tasks, templates) {
-            let refused = self.send_files(&batch).await?;
-            let is_full = refused
+            let upload_errors = self.send_files(&batch).await?;
+            let is_full = upload_errors
                 .values()
                 .any(|error| matches!(error, ClientError::NoRoom { .. }));
             if is_full && when_full == WhenFull::Wait {
-                // The inputs that were already uploaded would leave no space for results.
+                // Release the inputs uploaded so far, which would otherwise leave no space for
+                // results.
                 self.client.release_files().await;
                 let with_inputs = batch.extract_if(.., |task| !task.files.is_empty());
                 position
                     .unsent
                     .waiting
                     .extend(with_inputs.map(|task| (task.number, task)));
-            } else if !refused.is_empty() {
-                self.fail_refused(&mut batch, &refused).await?;
+            } else if !upload_errors.is_empty() {
+                self.fail_refused(&mut batch, &upload_errors).await?;
             }
             if !batch.is_empty() {
                 self.submit_batch(&batch, position).await?;
@@ -444,7 +455,7 @@ impl QueueSession<'_> {
         Ok(())
     }
 
-    /// Sends a batch that is not empty, and returns its tasks.
+    /// Submits a non-empty batch, and returns the ids of its tasks.
     async fn send_batch(
         &self,
         batch: &[PendingTask],
@@ -452,8 +463,8 @@ impl QueueSession<'_> {
     ) -> Result<Vec<TaskRange>, ClientError> {
         let bodies = |tasks: &[PendingTask]| tasks.iter().map(|task| task.body.clone()).collect();
         if !self.client.supports_task_keys() {
-            let own = || (self.client.in_own_submit(&batch[0].template), Vec::new());
-            let (template, rows) = legacy_keys.rows_of(batch).unwrap_or_else(own);
+            let without_keys = || (self.client.in_own_submit(&batch[0].template), Vec::new());
+            let (template, rows) = legacy_keys.rows_of(batch).unwrap_or_else(without_keys);
             let tasks = NewTasks {
                 bodies: bodies(batch),
                 rows,
@@ -461,11 +472,11 @@ impl QueueSession<'_> {
             };
             return self.client.submit_rows(&template, tasks).await;
         }
-        let here = self
+        let current_dir = self
             .signer
             .as_ref()
             .and_then(|signer| Some((signer, std::env::current_dir().ok()?)));
-        let origin = here.map(|(signer, here)| signer.output_dir(&here, String::new()));
+        let origin = current_dir.map(|(signer, current_dir)| signer.output_dir(&current_dir, String::new()));
         let groups = batch.chunk_by(has_same_template).map(|tasks| TaskGroup {
             template: Arc::new(Template {
                 output_dir: origin.clone(),
@@ -489,7 +500,8 @@ impl QueueSession<'_> {
         let numbers: Vec<u64> = batch.iter().map(|task| task.number).collect();
         let buffers: Vec<Digest> = batch.iter().flat_map(|task| task.buffers.clone()).collect();
         if batch[0].key.is_some() {
-            // The master sends the result of a key again only after it was acknowledged.
+            // Acknowledge first, because the master resends the result for a reused key only after
+            // its previous delivery was acknowledged.
             self.acknowledge_accepted().await?;
         }
         match self.send_batch(batch, &mut position.legacy_keys).await {
@@ -539,7 +551,7 @@ impl QueueSession<'_> {
         send_inputs(&self.client, &files, &self.url_inputs.take_source_urls()).await
     }
 
-    /// Fails each task with one of the `unsent` files, and removes it from the batch.
+    /// Fails the tasks that need one of the `unsent` files, and removes them from the batch.
     async fn fail_refused(
         &self,
         batch: &mut Vec<PendingTask>,
@@ -548,8 +560,9 @@ impl QueueSession<'_> {
         let cause_of =
             |task: &PendingTask| task.files.iter().find_map(|(digest, _)| unsent.get(digest));
         for task in std::mem::take(batch) {
-            // Another task may have named the same contents by a path that has changed.
-            let own = match cause_of(&task) {
+            // Retry with this task's own paths, because the changed file may have been another
+            // task's copy of the same contents.
+            let task_error = match cause_of(&task) {
                 Some(cause) if cause.changed_path().is_some() => {
                     send_inputs(&self.client, &task.files, &[])
                         .await?
@@ -558,7 +571,7 @@ impl QueueSession<'_> {
                 }
                 cause => cause.cloned(),
             };
-            let Some(cause) = own else {
+            let Some(cause) = task_error else {
                 batch.push(task);
                 continue;
             };
@@ -583,13 +596,15 @@ impl QueueSession<'_> {
 
     /// Receives outcomes and downloads their files. Returns only with an error.
     async fn receive_outcomes(&self) -> Result<(), QueueError> {
-        // Outcomes of dormant tasks would fill the window of a watch of all tasks.
-        let watched = if self.has_dormant_tasks {
+        // With dormant tasks (keyed tasks of an earlier process that nobody waits for), watch only
+        // specific tasks, as on a shared master. Otherwise their unacknowledged outcomes would
+        // block the stream.
+        let watch_mode = if self.has_dormant_tasks {
             MasterUse::Shared
         } else {
             self.master_use
         };
-        let mut watch = OutcomeWatch::new(&self.client, watched);
+        let mut watch = OutcomeWatch::new(&self.client, watch_mode);
         loop {
             let arrivals = tokio::select! {
                 arrivals = watch.next() => arrivals?,
@@ -599,24 +614,24 @@ impl QueueSession<'_> {
                 }
             };
             self.state.end_taken(&arrivals.taken);
-            let ended = self
+            let ended_tasks = self
                 .receiver
                 .receive(&self.client, self.state, arrivals.outcomes)
                 .await?;
-            if ended
+            if ended_tasks
                 .iter()
                 .any(|task| self.receiver.unsaved().contains(&TaskId(task.task)))
             {
                 watch.leave_undelivered();
             }
-            self.state.add_ended(ended);
+            self.state.add_ended(ended_tasks);
             if !arrivals.taken.is_empty() {
                 self.state.wake_waiters();
             }
         }
     }
 
-    /// Says why tasks cannot start, as the commands do.
+    /// Prints why tasks cannot start, as the CLI does.
     async fn report_obstacles(&self) -> std::convert::Infallible {
         let is_waiting = || self.state.has_open_tasks() && !self.state.notes.is_silent();
         let name = |task| Some(format!("task {}", self.state.number_of(task)?));
@@ -642,7 +657,8 @@ impl QueueSession<'_> {
     async fn acknowledge_outcomes(&self) -> Result<(), QueueError> {
         loop {
             self.state.outcomes_accepted.notified().await;
-            // Programs accept outcomes one by one; this gathers them into one frame.
+            // Wait briefly to batch acknowledgements, because applications accept outcomes one by
+            // one.
             sleep(ACKNOWLEDGE_DELAY).await;
             self.acknowledge_accepted().await?;
         }
@@ -661,7 +677,7 @@ impl QueueSession<'_> {
 /// How long acknowledgements are batched. An application that is killed during this time receives
 /// the outcomes again.
 const ACKNOWLEDGE_DELAY: Duration = Duration::from_millis(5);
-/// The time that a queue which is closed waits for its master.
+/// How long closing a queue waits for the master.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Interval between reads of live output; people perceive it as immediate.
+/// Interval between reads of live output, short enough to feel immediate.
 const LIVE_OUTPUT_INTERVAL: Duration = Duration::from_millis(300);

@@ -1,4 +1,5 @@
-//! Inputs and outputs of a queue's tasks that are in site storage.
+//! Resolves task inputs and outputs in site storage, a directory that a site's foreman makes
+//! available as `SITE:NAME/PATH`.
 
 use std::path::Path;
 
@@ -12,24 +13,24 @@ use crate::connect::client::find_site_input;
 use crate::connect::client::task_limits::check_limits;
 use crate::describe::task_options::{TaskOptions, parse_destinations};
 
-/// Returns the place that a path names, unless this host has such a file.
+/// Parses `path` as a path in site storage, unless a local file has that name.
 pub(super) fn place_of(path: &str) -> Option<DataPlace> {
     DataPlace::parse_input(path).filter(|_| !Path::new(path).exists())
 }
 
-/// Replaces each input `SITE:NAME/PATH` by the reference to its present contents.
+/// Replaces each `SITE:NAME/PATH` input with a reference to its current contents.
 pub(super) fn find_inputs(queue: &QueueHandle, task: &mut NewTask) -> Result<(), CallError> {
     for input in &mut task.inputs {
         if let InputSource::Path(path) = &mut input.source
-            && let Some(place) = path.to_str().and_then(place_of)
+            && let Some(site_path) = path.to_str().and_then(place_of)
         {
-            let found = find_site_input(&place, |place| {
-                queue.request(|reply| QueueRequest::FindData(place, reply))
+            let lookup = find_site_input(&site_path, |site_path| {
+                queue.request(|reply| QueueRequest::FindData(site_path, reply))
             })?;
             let (file, kind) =
-                found.map_err(|why| CallError::invalid(format!("{place}: {why}")))?;
+                lookup.map_err(|error| CallError::invalid(format!("{site_path}: {error}")))?;
             if Path::new(&input.name) == path {
-                place
+                site_path
                     .path
                     .parts()
                     .last()
@@ -43,7 +44,7 @@ pub(super) fn find_inputs(queue: &QueueHandle, task: &mut NewTask) -> Result<(),
     Ok(())
 }
 
-/// Gives a task the destinations of its options, if their sites would write them.
+/// Adds the `output_to` destinations to a task, and checks that their sites allow the writes.
 pub(super) fn add_destinations(
     queue: &QueueHandle,
     options: &TaskOptions,
@@ -53,10 +54,10 @@ pub(super) fn add_destinations(
         return Ok(());
     }
     let parsed = parse_destinations(options.output_to.iter().cloned(), &task.body.outputs);
-    let all = parsed.map_err(|error| CallError::invalid(error.to_string()))?;
-    task.body.destinations = all.clone().into();
+    let destinations = parsed.map_err(|error| CallError::invalid(error.to_string()))?;
+    task.body.destinations = destinations.clone().into();
     check_limits(&task.template, &task.body)
         .map_err(|error| CallError::invalid(error.to_string()))?;
-    let checked = queue.request(|reply| QueueRequest::CheckDestinations(all, reply))?;
-    checked.map_err(|error| CallError::invalid(error.to_string()))
+    let check_result = queue.request(|reply| QueueRequest::CheckDestinations(destinations, reply))?;
+    check_result.map_err(|error| CallError::invalid(error.to_string()))
 }

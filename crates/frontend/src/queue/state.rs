@@ -1,4 +1,9 @@
 //! The state that the application's threads share with the connection thread.
+//!
+//! A task has a *number* in the queue, and an *id* once the master has accepted it. It is *open*
+//! until its outcome arrives. The application *takes* the outcome and then *accepts* it, after
+//! which it is acknowledged to the master. *Earlier* tasks were submitted by a previous process for
+//! the same project. A task's optional *key* lets it reuse the result of an earlier task.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write as _};
@@ -33,7 +38,7 @@ use crate::{ClientError, TaskRange, to_ranges};
 #[derive(Debug, Default)]
 pub struct QueueState {
     state: Mutex<StateFields>,
-    /// A task has ended or written something, or the connection has failed.
+    /// Signals that a task has ended or produced live output, or that the connection has failed.
     task_ended: Condvar,
     /// Signals new requests.
     pub requests_added: Notify,
@@ -41,9 +46,9 @@ pub struct QueueState {
     pub outcomes_accepted: Notify,
     /// Signals that submitted tasks have ids.
     pub tasks_registered: Notify,
-    /// Signals that outputs are to be copied while their tasks run.
+    /// Signals that live output was requested for a task.
     pub outputs_watched: Notify,
-    /// The tasks that belong to recorded maps.
+    /// The tasks that belong to calls of `muster.map`.
     pub map_rows: super::MapRows,
     pub(super) notes: super::notes::QueueNotes,
 }
@@ -51,9 +56,9 @@ pub struct QueueState {
 /// A request from the application.
 #[derive(Debug)]
 pub enum QueueRequest {
-    /// Finds a file of a site's data.
+    /// Look up a file in site storage.
     FindData(DataPlace, ReplySender<Result<FileRef, DataUnavailable>>),
-    /// Asks sites whether they would write these outputs.
+    /// Check that the sites allow writes to these destinations.
     CheckDestinations(Vec<SiteDestination>, ReplySender<Result<(), ClientError>>),
     /// Plan and record a call of `muster.map`.
     BeginMap(MapCall, ReplySender<Result<MapPlan, CommandError>>),
@@ -61,13 +66,14 @@ pub enum QueueRequest {
     Submit(Box<PendingTask>),
     /// Cancel tasks, and reply with how many of them had no outcome yet.
     Cancel(Vec<u64>, ReplySender<u64>),
-    /// Change tasks, and reply with how many were unfinished, unless the master cannot change tasks.
+    /// Update tasks, and reply with how many were unfinished, or `None` if the master does not
+    /// support updates.
     Update(
         Vec<u64>,
         Box<muster_proto::wire::UpdateTasks>,
         ReplySender<Option<u64>>,
     ),
-    /// Reply when all earlier tasks are durable at the master.
+    /// Reply when all tasks submitted so far are durable at the master.
     Flush(ReplySender<()>),
     /// Reply with the master's status.
     Status(ReplySender<StatusReply>),
@@ -76,7 +82,7 @@ pub enum QueueRequest {
     Events(LogPosition, ReplySender<Option<EventLines>>),
     /// Reply with a task's history.
     Explain(u64, ReplySender<Vec<Sentence<Explanation>>>),
-    /// Report which of these tasks a worker or foreman has.
+    /// Reply with those of the tasks that are leased to a worker or foreman.
     FindRunning(Vec<u64>, ReplySender<Vec<u64>>),
     /// Drain or undrain hosts, workers or sites. Reply whether the master supports drains.
     Drain(DrainChange, Vec<DrainWindow>, ReplySender<bool>),
@@ -84,13 +90,13 @@ pub enum QueueRequest {
     Close,
 }
 
-/// The receiver of the reply to a request.
+/// The channel on which a request is answered.
 pub type ReplySender<T> = SyncSender<T>;
 
 /// A task that has not been submitted.
 #[derive(Debug)]
 pub struct PendingTask {
-    /// The queue's number of the task.
+    /// The task's number in the queue.
     pub number: u64,
     pub template: Arc<Template>,
     pub body: TaskBody,
@@ -99,13 +105,13 @@ pub struct PendingTask {
     /// The digests of the files that came from in-memory buffers.
     pub buffers: Vec<Digest>,
     pub destinations: Vec<OutputDestination>,
-    /// A note that a later process receives with the outcome.
+    /// Application data that is returned with the outcome, even to a restarted process.
     pub note: Option<String>,
     /// See [`NewTask::key`](super::NewTask::key).
     pub key: Option<String>,
 }
 
-/// A task without an outcome here.
+/// A task whose outcome has not arrived yet.
 #[derive(Clone, Debug, Default)]
 pub struct OpenQueueTask {
     pub destinations: Vec<OutputDestination>,
@@ -119,7 +125,7 @@ pub struct OpenQueueTask {
 #[derive(Debug)]
 struct StateFields {
     requests: Vec<QueueRequest>,
-    /// Tasks without an outcome here, by number.
+    /// The open tasks, by number.
     tasks: BTreeMap<u64, OpenQueueTask>,
     /// Numbers of submitted tasks by id.
     numbers: BTreeMap<TaskId, u64>,
@@ -128,7 +134,7 @@ struct StateFields {
     /// Live output that the application has not taken yet.
     written: Vec<WrittenPart>,
     ready: VecDeque<EndedTask>,
-    /// Open tasks whose outcomes go to a channel instead.
+    /// Open tasks whose outcomes go to a channel instead of `ready`.
     redirected: BTreeMap<u64, Sender<EndedTask>>,
     /// The number of outcomes that went to channels.
     redirected_count: u64,
@@ -137,14 +143,15 @@ struct StateFields {
     last_number: u64,
     /// The last task that an earlier process submitted.
     last_earlier: TaskId,
-    /// Number of earlier tasks whose outcome the program has not taken, without the dormant ones.
+    /// Number of earlier tasks whose outcome the application has not taken, excluding `dormant`.
     earlier_untaken: u64,
-    /// The earlier tasks that are awaited.
+    /// The earlier tasks whose outcomes this queue waits for.
     earlier: BTreeMap<TaskId, LoggedSubmission>,
-    /// Earlier tasks with keys. They are awaited only if the program waits for any result before
-    /// it has submitted a key.
+    /// Earlier tasks with keys. They move to `earlier` only if the application waits for results
+    /// before it has submitted a keyed task.
     dormant: BTreeMap<TaskId, LoggedSubmission>,
-    /// The tasks whose results the program has taken. None if its keys outlast the queue.
+    /// The tasks whose results the application has taken, and whose keys are released on close.
+    /// `None` if all keys are to be kept.
     taken: Option<TaskSet>,
     awaited: AwaitedTasks,
     /// The task numbers that got ids since the list was last taken. `None` if no caller collects
@@ -183,7 +190,7 @@ impl Default for StateFields {
     }
 }
 
-/// The connection has failed, for this reason.
+/// The reason why the queue's connection has ended.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct QueueFailed {
@@ -222,29 +229,30 @@ impl Diagnostic for QueueFailed {
 
 impl QueueState {
     fn lock(&self) -> MutexGuard<'_, StateFields> {
-        // The state is valid after each statement, so a poisoned lock is usable.
+        // Ignore poisoning, because the state is consistent after every statement.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Continues a project: an earlier process submitted the tasks up to `last_earlier`, of which
-    /// the `pending` ones have no delivered outcome.
+    /// Resumes a project in which earlier processes submitted the tasks up to `last_earlier`. The
+    /// outcomes of the `pending` tasks have not been delivered yet.
     pub fn resume(&self, last_earlier: TaskId, pending: BTreeMap<TaskId, LoggedSubmission>) {
         let mut state = self.lock();
         state.last_number = last_earlier.0;
         state.last_earlier = last_earlier;
         state.awaited = AwaitedTasks::with_earlier(last_earlier);
-        let (dormant, others) = pending.into_iter().partition(|(_, entry)| entry.has_key);
+        let (dormant, unkeyed) = pending.into_iter().partition(|(_, entry)| entry.has_key);
         state.dormant = dormant;
-        state.await_earlier(others);
+        state.await_earlier(unkeyed);
         self.tasks_registered.notify_one();
     }
 
-    /// Whether earlier tasks have keys, and are not awaited.
+    /// Returns whether there are earlier keyed tasks that this queue does not wait for.
     pub(super) fn has_dormant_tasks(&self) -> bool {
         !self.lock().dormant.is_empty()
     }
 
-    /// Awaits the earlier tasks with keys, unless the application has submitted a key.
+    /// Starts waiting for the earlier keyed tasks. Does nothing once the application has submitted
+    /// a keyed task.
     pub fn await_dormant_tasks(&self) {
         let mut state = self.lock();
         if !state.dormant.is_empty() {
@@ -267,7 +275,8 @@ impl QueueState {
         self.lock().taken = None;
     }
 
-    /// Returns the tasks whose results the program has taken, unless it has failed.
+    /// Returns the tasks whose results the application has taken, or an empty set after
+    /// `keep_keys`.
     pub(super) fn taken_tasks(&self) -> TaskSet {
         self.lock().taken.clone().unwrap_or_default()
     }
@@ -356,7 +365,7 @@ impl QueueState {
         std::mem::take(&mut self.lock().unwatched)
     }
 
-    /// Ends tasks whose outcomes another command has taken.
+    /// Fails the tasks whose outcomes another command has collected.
     pub(super) fn end_taken(&self, taken: &TaskSet) {
         for task in taken.ranges().flat_map(tasks_of) {
             let mut state = self.lock();
@@ -380,7 +389,7 @@ impl QueueState {
         let tasks = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
         for (number, task) in numbers.iter().zip(tasks.map(TaskId)) {
             state.numbers.insert(task, *number);
-            // The task's key may have matched an earlier task.
+            // If the task's key matched an earlier task, stop tracking that task separately.
             state.earlier_untaken -= u64::from(state.earlier.remove(&task).is_some());
             state.awaited.register(*number, task);
             if let Some(open_task) = state.tasks.get_mut(number) {
@@ -392,14 +401,15 @@ impl QueueState {
         self.tasks_registered.notify_one();
     }
 
-    /// Notes the identities of submitted tasks, if they are collected.
+    /// Records the identities of submitted tasks, if `take_new_ids` has enabled collection.
     pub(super) fn add_new_ids(&self, ids: impl Iterator<Item = (u64, TaskIdentity)>) {
-        if let Some(new) = &mut self.lock().new_ids {
-            new.extend(ids);
+        if let Some(new_ids) = &mut self.lock().new_ids {
+            new_ids.extend(ids);
         }
     }
 
-    /// Removes and returns the numbers that got their ids since the last call. The first call begins to collect them.
+    /// Returns the numbers and identities of the tasks submitted since the last call. The first
+    /// call enables collection.
     pub fn take_new_ids(&self) -> Vec<(u64, TaskIdentity)> {
         let mut state = self.lock();
         state.new_ids.replace(Vec::new()).unwrap_or_default()
@@ -421,7 +431,7 @@ impl QueueState {
         to_ranges(tasks)
     }
 
-    /// Returns the submitted tasks without an outcome here for which inputs were sent.
+    /// Returns the open tasks that have uploaded inputs.
     pub(super) fn tasks_with_inputs(&self) -> TaskSet {
         let state = self.lock();
         let tasks = state.tasks.values().filter(|open| open.has_inputs);
@@ -445,12 +455,12 @@ impl QueueState {
         Ok(())
     }
 
-    /// Returns the number of a task without an outcome here.
+    /// Returns the number of an open task.
     pub(super) fn number_of(&self, task: TaskId) -> Option<u64> {
         self.lock().numbers.get(&task).copied()
     }
 
-    /// Returns the id of a task without an outcome here.
+    /// Returns the id of an open or earlier task.
     pub fn task_id(&self, number: u64) -> Option<TaskId> {
         self.lock().task_id(number)
     }
@@ -471,20 +481,20 @@ impl QueueState {
     }
 
     /// Returns the watched tasks to poll: the `running` tasks, the first waiting tasks, which
-    /// usually start next, and a rotating window of tasks after `last_asked`.
-    pub(super) fn watched_tasks(&self, running: &[u64], last_asked: u64) -> Vec<WatchedTask> {
+    /// usually start next, and a rotating window of tasks after `last_polled`.
+    pub(super) fn watched_tasks(&self, running: &[u64], last_polled: u64) -> Vec<WatchedTask> {
         let state = self.lock();
-        let others_after = |number: u64| {
+        let waiting_after = |number: u64| {
             let after = state.watched.range(number + 1..).map(|(number, _)| *number);
             after
                 .filter(|number| running.binary_search(number).is_err())
                 .take(WAITING_TASKS_POLLED)
         };
-        let first: Vec<u64> = others_after(0).collect();
-        let last_asked = last_asked.max(first.last().copied().unwrap_or_default());
-        let chosen = running.iter().copied();
-        let chosen = chosen.chain(first).chain(others_after(last_asked));
-        let tasks = chosen.filter_map(|number| {
+        let first: Vec<u64> = waiting_after(0).collect();
+        let last_polled = last_polled.max(first.last().copied().unwrap_or_default());
+        let numbers_to_poll = running.iter().copied();
+        let numbers_to_poll = numbers_to_poll.chain(first).chain(waiting_after(last_polled));
+        let tasks = numbers_to_poll.filter_map(|number| {
             Some(WatchedTask {
                 number,
                 id: state.task_id(number)?,
@@ -494,7 +504,7 @@ impl QueueState {
         tasks.collect()
     }
 
-    /// Adds a part of a running task's output, for the program to take.
+    /// Buffers a chunk of live output for the application.
     ///
     /// # Errors
     /// Fails if the application has not consumed the earlier output.
@@ -519,7 +529,7 @@ impl QueueState {
         !self.lock().tasks.is_empty()
     }
 
-    /// Returns whether a task is submitted and has no outcome here.
+    /// Returns whether the task with this id is open.
     pub fn is_open(&self, task: TaskId) -> bool {
         self.lock().numbers.contains_key(&task)
     }
@@ -574,7 +584,7 @@ impl QueueState {
                 .extend((ended.task > 0).then_some(TaskId(ended.task)));
             state.redirected_count += 1;
             self.outcomes_accepted.notify_one();
-            // Sending fails if the receiver has stopped waiting.
+            // Ignore the error if the receiver has stopped waiting.
             channel.send(ended).ok();
         }
         drop(state);
@@ -600,7 +610,7 @@ impl QueueState {
         if let Some(failure) = &state.failure {
             return Poll::Ready(Err(failure.clone()));
         }
-        if !state.wakers.iter().any(|known| known.will_wake(waker)) {
+        if !state.wakers.iter().any(|registered| registered.will_wake(waker)) {
             state.wakers.push(waker.clone());
         }
         Poll::Pending
@@ -615,37 +625,38 @@ impl QueueState {
         };
     }
 
-    /// Waits until more than `count` outcomes have gone to channels, or the time is over.
+    /// Waits until more than `count` outcomes have been redirected, or `timeout` expires.
     ///
     /// # Errors
     /// Fails if the connection is lost while waiting.
     pub fn wait_for_redirected(&self, count: u64, timeout: Duration) -> Result<(), QueueFailed> {
         let is_waiting =
             |state: &mut StateFields| state.redirected_count <= count && state.failure.is_none();
-        let waited = self
+        let wait_result = self
             .task_ended
             .wait_timeout_while(self.lock(), timeout, is_waiting);
-        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let (state, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
         match &state.failure {
             Some(failure) if state.redirected_count <= count => Err(failure.clone()),
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Waits for an ended task or a part of a running one's output; returns whether there is one.
+    /// Waits up to `timeout` for an ended task or live output, and returns whether either is
+    /// available.
     ///
     /// # Errors
     /// Fails if no task has ended and the connection has failed.
     pub fn wait_for_ended(&self, timeout: Duration) -> Result<bool, QueueFailed> {
-        let has_news = |state: &StateFields| !state.ready.is_empty() || !state.written.is_empty();
-        let is_waiting = |state: &mut StateFields| !has_news(state) && state.failure.is_none();
-        let waited = self
+        let has_results = |state: &StateFields| !state.ready.is_empty() || !state.written.is_empty();
+        let is_waiting = |state: &mut StateFields| !has_results(state) && state.failure.is_none();
+        let wait_result = self
             .task_ended
             .wait_timeout_while(self.lock(), timeout, is_waiting);
-        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let (state, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
         match &state.failure {
-            Some(failure) if !has_news(&state) => Err(failure.clone()),
-            Some(_) | None => Ok(has_news(&state)),
+            Some(failure) if !has_results(&state) => Err(failure.clone()),
+            Some(_) | None => Ok(has_results(&state)),
         }
     }
 
@@ -685,7 +696,7 @@ impl QueueState {
         std::mem::take(&mut self.lock().accepted)
     }
 
-    /// Returns whether a task is known and has no outcome here.
+    /// Returns whether the task with this number is open.
     pub fn has_open_task(&self, number: u64) -> bool {
         self.lock().tasks.contains_key(&number)
     }
@@ -701,7 +712,7 @@ impl QueueState {
         self.map_rows.clear();
         let mut state = self.lock();
         state.failure.get_or_insert(reason);
-        // Dropping the requests ends the wait for their replies.
+        // Drop the requests, which wakes the callers that wait for their replies.
         state.requests.clear();
         drop(state);
         self.wake_waiters();
@@ -747,7 +758,7 @@ impl From<LoggedSubmission> for OpenQueueTask {
 
 /// The size of each of the two groups of waiting tasks that `watched_tasks` returns.
 const WAITING_TASKS_POLLED: usize = 32;
-/// The most live output chunks, of up to 64 KiB each, that are buffered for the application.
+/// Maximum number of live output chunks, of up to 64 KiB each, buffered for the application.
 const WRITTEN_PARTS_MAX: usize = 256;
 
 #[cfg(test)]
@@ -779,18 +790,18 @@ mod tests {
     fn polling_covers_running_tasks_and_rotates_through_waiting_tasks() {
         let state = watching(1_000);
         let running = [1, 500];
-        let asked = |last_asked| -> Vec<u64> {
-            let tasks = state.watched_tasks(&running, last_asked);
+        let poll_after = |last_polled| -> Vec<u64> {
+            let tasks = state.watched_tasks(&running, last_polled);
             tasks.iter().map(|task| task.number).collect()
         };
-        let first = asked(0);
+        let first = poll_after(0);
         assert_eq!(first.len(), running.len() + 2 * WAITING_TASKS_POLLED);
-        let turns = iter::successors(Some(first), |last| last.last().map(|last| asked(*last)));
-        let turns: Vec<Vec<u64>> = turns.take(1_000 / WAITING_TASKS_POLLED + 1).collect();
-        assert!(turns.iter().all(|turn| turn.starts_with(&[1, 500, 2, 3])));
-        let mut all: Vec<u64> = turns.concat();
-        all.sort_unstable();
-        all.dedup();
-        assert_eq!(all, (1..=1_000).collect::<Vec<u64>>());
+        let rounds = iter::successors(Some(first), |last| last.last().map(|last| poll_after(*last)));
+        let rounds: Vec<Vec<u64>> = rounds.take(1_000 / WAITING_TASKS_POLLED + 1).collect();
+        assert!(rounds.iter().all(|turn| turn.starts_with(&[1, 500, 2, 3])));
+        let mut polled: Vec<u64> = rounds.concat();
+        polled.sort_unstable();
+        polled.dedup();
+        assert_eq!(polled, (1..=1_000).collect::<Vec<u64>>());
     }
 }

@@ -2,8 +2,8 @@
 //! process can resume the project.
 //!
 //! A line is written before its task is submitted, with the id that the task will get. The id is
-//! known because no other client submits to this master. The file is not synced: it survives the
-//! process, not a crash of the machine.
+//! predictable because no other client submits to this master. The file is not synced, so it
+//! survives a crash of the process but not of the machine.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -16,22 +16,22 @@ use serde_json::{Value, json};
 
 use super::{OutputDestination, PendingTask};
 
-/// The record of one task.
+/// The log entry of one task.
 #[derive(Clone, Debug, Default)]
 pub struct LoggedSubmission {
     pub destinations: Vec<OutputDestination>,
-    /// The program's note.
+    /// Application data that is returned with the task's outcome.
     pub note: Option<String>,
     pub has_key: bool,
 }
 
-/// The open log, or none.
+/// The open log file. The default value has no file and discards all entries.
 #[derive(Debug, Default)]
 pub struct SubmissionLog(Option<File>);
 
 impl SubmissionLog {
-    /// Opens the log at `path`, and returns what it says of the `pending` tasks. If there are none,
-    /// it starts empty.
+    /// Opens the log at `path`, and returns the entries of the `pending` tasks. Truncates the log
+    /// if no tasks are pending.
     ///
     /// # Errors
     /// Fails if the log cannot be read or written.
@@ -52,8 +52,10 @@ impl SubmissionLog {
         Ok((SubmissionLog(Some(file)), tasks))
     }
 
-    /// Records tasks that are about to be submitted and will get ids from `first` on. For a keyed
-    /// task, only the presence of a key is recorded, because the master may reuse an earlier task.
+    /// Logs tasks that are about to be submitted and will get consecutive ids from `first`.
+    ///
+    /// A task with an idempotency key gets only a stub, because the master may answer with the id
+    /// of an earlier task. `add_keyed` writes its full entry afterwards.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -65,7 +67,7 @@ impl SubmissionLog {
         }))
     }
 
-    /// Records the submitted tasks that have keys.
+    /// Logs the keyed tasks among `tasks`, now that their ids are known.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -73,8 +75,8 @@ impl SubmissionLog {
         &mut self,
         tasks: impl Iterator<Item = (TaskId, &'a PendingTask)>,
     ) -> io::Result<()> {
-        let keyed = tasks.filter(|(_, task)| task.key.is_some());
-        self.write(keyed.map(|(id, task)| to_line(id, task)))
+        let keyed_tasks = tasks.filter(|(_, task)| task.key.is_some());
+        self.write(keyed_tasks.map(|(id, task)| to_line(id, task)))
     }
 
     fn write(&mut self, lines: impl Iterator<Item = Value>) -> io::Result<()> {
@@ -106,7 +108,7 @@ fn to_line(id: TaskId, task: &PendingTask) -> Value {
     })
 }
 
-/// Parses a line; `None` if it is incomplete. Later lines replace earlier ones of the same task.
+/// Parses a log line, or returns `None` if it is incomplete. The last line for a task wins.
 fn parse_line(line: &str) -> Option<(TaskId, LoggedSubmission)> {
     let line: Value = serde_json::from_str(line).ok()?;
     let destination = |value: &Value| {
@@ -116,7 +118,7 @@ fn parse_line(line: &str) -> Option<(TaskId, LoggedSubmission)> {
             required: value[2].as_bool()?,
         })
     };
-    let logged = LoggedSubmission {
+    let entry = LoggedSubmission {
         destinations: line["outputs"]
             .as_array()?
             .iter()
@@ -125,5 +127,5 @@ fn parse_line(line: &str) -> Option<(TaskId, LoggedSubmission)> {
         note: line["note"].as_str().map(str::to_owned),
         has_key: line["has_key"] == true,
     };
-    Some((TaskId(line["task"].as_u64()?), logged))
+    Some((TaskId(line["task"].as_u64()?), entry))
 }

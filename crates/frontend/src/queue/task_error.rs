@@ -1,5 +1,5 @@
-//! The reasons why a queue's task can fail. Only the Python and C bindings convert a reason to a
-//! name, a code and a detail string.
+//! The reasons why a queue's task can fail, and their conversion to the name, code and detail
+//! string that the Python and C bindings expose.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use muster_proto::task::EXIT_CODE_RESTART;
 use muster_proto::text::failure_text::describe_cause;
 use muster_proto::wire::JobEndCause;
 
-/// Why a task has not succeeded. It prints as words that follow "the task".
+/// Why a task did not succeed. The `Display` text completes the sentence "The task ...".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaskError {
     /// The master recorded this failure.
@@ -19,13 +19,13 @@ pub enum TaskError {
     PredecessorNotSubmitted(u64),
     /// The master rejected the task or one of its inputs.
     Refused(String),
-    /// Another command has taken the task's result.
+    /// Another command has collected the task's result.
     ResultTaken,
     /// One of the task's files cannot be downloaded.
     NotDownloaded {
-        /// The file and its error.
+        /// The file's path and the error message.
         cause: String,
-        /// The code with which the task has ended.
+        /// The task's own exit code, signal or error number; 0 if it succeeded.
         code: i32,
     },
 }
@@ -63,7 +63,8 @@ impl TaskError {
         }
     }
 
-    /// Returns the exit code that a shell would give, if the program has exited or was not found.
+    /// Returns the exit status that a shell would report, if the program exited or could not be
+    /// executed.
     pub fn exit_code(&self) -> Option<i32> {
         match self {
             TaskError::Failed(Failure::Exit(code)) => Some(*code),
@@ -79,7 +80,7 @@ impl TaskError {
         }
     }
 
-    /// Returns the exit code, the signal or the error number; 0 if it has none.
+    /// Returns the exit code, signal or `errno`, or 0 if there is none.
     pub fn code(&self) -> i32 {
         if let TaskError::Failed(Failure::Signal(code) | Failure::CannotStart(code))
         | TaskError::NotDownloaded { code, .. } = self
@@ -89,7 +90,7 @@ impl TaskError {
         self.exit_code().unwrap_or(0)
     }
 
-    /// Returns the file or resource concerned, or a sentence; it may be empty.
+    /// Returns the affected file or resource, or a short explanation. May be empty.
     pub fn detail(&self) -> String {
         match self {
             TaskError::Failed(failure) => detail_of(failure),
@@ -131,7 +132,7 @@ fn detail_of(failure: &Failure) -> String {
         Failure::InputMissing(name)
         | Failure::OutputMissing(name)
         | Failure::OutputUnchanged(name) => name.to_string(),
-        Failure::NotStored(place, why) => format!("{place}: {why}"),
+        Failure::NotStored(destination, reason) => format!("{destination}: {reason}"),
         Failure::OutputGone(_, name) => format!("{name}, which the master does not have any more"),
         Failure::NoCheckpoint(name) => format!("its checkpoint {name} does not change"),
         Failure::NoInterpreter(line) => format!("no interpreter {line}"),

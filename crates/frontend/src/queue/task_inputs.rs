@@ -1,4 +1,4 @@
-//! Converts the inputs that an application names into a task's input files.
+//! Converts the inputs that an application specifies (`NewInput`) into a task's hashed input files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,7 +27,7 @@ pub struct TaskInputs {
 }
 
 impl TaskInputs {
-    /// Stores in-memory buffers and files downloaded from URLs in directories of `scratch`.
+    /// Creates directories in `scratch` for in-memory buffers and for URL downloads.
     ///
     /// # Errors
     /// Fails if the directories cannot be created.
@@ -61,7 +61,7 @@ impl TaskInputs {
         let mut inputs = self.lock();
         let mut files = Vec::with_capacity(task_inputs.len());
         let mut body = TaskBody::default();
-        let mut local: Vec<QueueInput> = Vec::with_capacity(task_inputs.len());
+        let mut local_inputs: Vec<QueueInput> = Vec::with_capacity(task_inputs.len());
         let added = task_inputs.into_iter().try_for_each(|input| {
             let added = match &input {
                 NewInput {
@@ -75,14 +75,14 @@ impl TaskInputs {
                 } => {
                     let (file, input) = add_input(&mut inputs, input)?;
                     body.software = Some(Box::new(file));
-                    local.extend(input);
+                    local_inputs.extend(input);
                     Vec::new()
                 }
                 _ => vec![add_input(&mut inputs, input)?],
             };
             for (file, input) in added {
                 files.push(file);
-                local.extend(input);
+                local_inputs.extend(input);
             }
             Ok(())
         });
@@ -91,17 +91,17 @@ impl TaskInputs {
                 let (name, archive) = (parse_here(), inputs.add_archive(entries)?);
                 let (file, kind) = (archive.file, archive.kind);
                 files.push(InputFile { name, file, kind });
-                local.push(archive);
+                local_inputs.push(archive);
                 Ok(())
             })
         });
-        let checked = added.and_then(|()| check_names(&mut files));
-        if let Err(error) = checked {
-            inputs.release_buffers(buffers(&local));
+        let result = added.and_then(|()| check_names(&mut files));
+        if let Err(error) = result {
+            inputs.release_buffers(buffers(&local_inputs));
             return Err(error);
         }
         body.inputs = files.into();
-        Ok((body, local))
+        Ok((body, local_inputs))
     }
 
     /// Releases the in-memory buffers of a task that is not submitted.
@@ -120,7 +120,8 @@ pub fn buffers(inputs: &[QueueInput]) -> Vec<Digest> {
     buffers.map(|input| input.file.digest).collect()
 }
 
-/// Removes the files that are too many for a task to list, and returns them in groups.
+/// If a task has too many inputs to list individually, removes the smaller files and returns them
+/// grouped into archives.
 fn take_archived(inputs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
     let name_bytes: usize = inputs.iter().map(|input| input.name.len()).sum();
     if inputs.len() <= LISTED_FILES_MAX && name_bytes <= LISTED_BYTES_MAX {
@@ -136,7 +137,7 @@ fn take_archived(inputs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
         let file = local_file(input, &name);
         by_name
             .entry(name)
-            .and_modify(|known| *known = None)
+            .and_modify(|existing| *existing = None)
             .or_insert(file);
     }
     let archived = DirectoryFiles::of_many(by_name.into_values().flatten().collect()).archived;
@@ -145,16 +146,17 @@ fn take_archived(inputs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
     archived
 }
 
-/// Returns an input that is a plain file of this host, and goes to the working directory or below.
+/// Returns the input as a `LocalFile` if it can be archived: a regular local file whose name is
+/// inside the task's directory.
 fn local_file(input: &NewInput, name: &[u8]) -> Option<LocalFile> {
     let (InputSource::Path(path) | InputSource::Named(path)) = &input.source else {
         return None;
     };
-    let found = path.metadata().ok()?;
-    (found.is_file() && input.kind.is_none() && !name.starts_with(b"../")).then(|| LocalFile {
+    let metadata = path.metadata().ok()?;
+    (metadata.is_file() && input.kind.is_none() && !name.starts_with(b"../")).then(|| LocalFile {
         name: name.to_vec(),
         path: path.clone(),
-        bytes: found.len(),
+        bytes: metadata.len(),
     })
 }
 
@@ -162,43 +164,44 @@ fn parse_here() -> RelPath {
     RelPath::new(HERE).expect("the directory itself is a path")
 }
 
-/// Adds what is below a directory.
+/// Adds the contents of the directory `path` under the name `dir_name`.
 fn add_directory(
     inputs: &mut QueueInputs,
     path: &Path,
-    top: RelPath,
+    dir_name: RelPath,
     excluded: &ExcludedPaths,
 ) -> Result<Vec<(InputFile, Option<QueueInput>)>, CallError> {
-    let found = inputs.add_directory(path, excluded);
-    let found = found.map_err(|error| FileError::new(path, error))?;
-    let named = found.into_iter().map(|(below, input)| {
-        let name = match below.as_str() {
-            "" => top.clone(),
-            below => {
-                let name = format!("{top}/{below}");
-                RelPath::new(&name).map_err(|why| CallError::invalid(format!("{name:?}: {why}")))?
+    let entries = inputs.add_directory(path, excluded);
+    let entries = entries.map_err(|error| FileError::new(path, error))?;
+    let files = entries.into_iter().map(|(relative_name, input)| {
+        let name = match relative_name.as_str() {
+            "" => dir_name.clone(),
+            relative_name => {
+                let name = format!("{dir_name}/{relative_name}");
+                RelPath::new(&name).map_err(|reason| CallError::invalid(format!("{name:?}: {reason}")))?
             }
         };
         let (file, kind) = (input.file, input.kind);
         Ok((InputFile { name, file, kind }, Some(input)))
     });
-    named.collect()
+    files.collect()
 }
 
-/// Drops repeated inputs. Archives may share a name, since they are unpacked there.
+/// Drops duplicate inputs, and fails if different files have the same name. Archives may share a
+/// name, which is the directory that they are unpacked into.
 fn check_names(files: &mut Vec<InputFile>) -> Result<(), CallError> {
-    let mut known = BTreeMap::new();
+    let mut seen = BTreeMap::new();
     let mut clash = None;
     files.retain(|input| {
         if input.kind == InputKind::Archive {
             return true;
         }
-        match known.insert(input.name.clone(), input.file) {
-            Some(before) if before != input.file => {
+        match seen.insert(input.name.clone(), input.file) {
+            Some(previous) if previous != input.file => {
                 clash = Some(input.name.clone());
                 true
             }
-            before => before.is_none(),
+            previous => previous.is_none(),
         }
     });
     match clash {
@@ -207,12 +210,12 @@ fn check_names(files: &mut Vec<InputFile>) -> Result<(), CallError> {
     }
 }
 
-/// Returns an input's name in the sandbox. Only a file that the command names may be above the
-/// working directory.
+/// Returns an input's path relative to the task's directory. Only `InputSource::Named` may start
+/// with `..`.
 fn name_of(input: &NewInput) -> Result<RelPath, CallError> {
     let is_named = matches!(input.source, InputSource::Named(_));
-    let above = is_named.then(|| relative_name(&input.name)).flatten();
-    above.map_or_else(|| parse_name(&input.name), Ok)
+    let outside_name = is_named.then(|| relative_name(&input.name)).flatten();
+    outside_name.map_or_else(|| parse_name(&input.name), Ok)
 }
 
 /// Adds an input. The second value is `None` if its contents are not on this host.

@@ -1,4 +1,5 @@
-//! Task keys, which let a restarted application find the tasks that it submitted earlier (U3).
+//! Task keys, which let a restarted application find the tasks that it submitted earlier. One key
+//! yields one result, across restarts of the application and the master (guarantee U3).
 //!
 //! The master looks up a key when its task is submitted, and keeps the key until the application
 //! has taken the result and closed its queue. Nothing is stored on the application's host, so the
@@ -20,16 +21,16 @@ use crate::describe::task_options::identity_of;
 /// The keys of one queue.
 #[derive(Debug, Default)]
 pub(super) struct TaskKeys {
-    /// The number of the last task with each key.
+    /// The queue number of the latest task with each key.
     numbers: BTreeMap<[u8; 16], u64>,
     /// The tasks that have keys.
     keyed: TaskSet,
-    /// The predecessors of the tasks since the first key.
+    /// The dependencies of each task submitted since the first keyed task.
     predecessors: BTreeMap<TaskId, Vec<TaskRange>>,
 }
 
 impl TaskKeys {
-    /// Assigns a key to the task `number`. Returns false if another open task holds the key.
+    /// Assigns a key to task `number`. Returns false if another unfinished task holds the key.
     pub fn claim(&mut self, key: &WorkKey, number: u64, is_open: impl Fn(u64) -> bool) -> bool {
         let holder = self.numbers.entry(key.name).or_insert(number);
         if *holder == number || !is_open(*holder) {
@@ -38,7 +39,7 @@ impl TaskKeys {
         *holder == number
     }
 
-    /// Notes the id of a submitted task.
+    /// Records a submitted task and its dependencies.
     pub fn add(&mut self, id: TaskId, task: &PendingTask) {
         if task.key.is_some() {
             self.keyed.insert(id);
@@ -53,15 +54,15 @@ impl TaskKeys {
         }
     }
 
-    /// Notes tasks with keys that an earlier process has submitted.
+    /// Records keyed tasks that an earlier process submitted.
     pub fn add_earlier(&mut self, tasks: impl Iterator<Item = TaskId>) {
         self.keyed.extend(tasks.map(|task| (task, task)));
     }
 
-    /// Returns the tasks whose keys are released when the queue closes: the `taken` tasks and all
-    /// their ancestors.
+    /// Returns the keyed tasks to release when the queue closes: those whose results the
+    /// application has `taken`, and their transitive dependencies.
     pub fn released(&self, mut taken: TaskSet) -> Vec<TaskId> {
-        // Predecessors have the smaller numbers.
+        // One pass in descending order is enough, because a task's predecessors have lower ids.
         for (task, predecessors) in self.predecessors.iter().rev() {
             if taken.contains(*task) {
                 taken.extend(predecessors.iter().copied());
@@ -80,11 +81,12 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
     let template = &*task.template;
     let TaskBody { argv, outputs, .. } = &task.body;
     let name = digest(&(&template.category, task.key.as_ref()?));
-    // A task in place has all variables of its program.
+    // An in-place task inherits the application's whole environment, so ignore the variables that
+    // differ between login sessions.
     let variables = template.environment.iter();
     let variables =
         variables.filter(|(name, _)| template.in_place.is_none() || !is_of_session(name));
-    let directory = template.in_place.as_ref().map(|place| &place.directory);
+    let directory = template.in_place.as_ref().map(|in_place| &in_place.directory);
     let software = task.body.software.as_ref().or(template.software.as_ref());
     let identity = digest(&(
         (&template.command, argv, Vec::from_iter(variables)),
@@ -102,10 +104,11 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
     })
 }
 
-/// Returns a copy of a template that belongs to its category's submit for keyed tasks.
+/// Returns a copy of `template` that belongs to the submit (the master's task group) for its
+/// category's keyed tasks.
 ///
-/// Tasks with limits have one submit per set of options, which they share with the tasks of earlier
-/// processes.
+/// Tasks with a concurrency or rate limit get one submit per set of options, so that they share the
+/// limit with the tasks of earlier processes.
 pub(super) fn in_keyed_submit(template: &Template) -> Template {
     let has_limits = template.running_max.is_some() || template.start_interval.is_some();
     let options = has_limits.then(|| options_of(template));
@@ -115,7 +118,8 @@ pub(super) fn in_keyed_submit(template: &Template) -> Template {
     }
 }
 
-/// Returns a template without the parts of a task's identity and version.
+/// Strips a template down to its options, by removing the environment, inputs, directory and
+/// software.
 fn options_of(template: &Template) -> Template {
     Template {
         environment: Vec::new(),

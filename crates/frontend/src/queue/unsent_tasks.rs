@@ -1,7 +1,8 @@
-//! The tasks of a queue that its master does not have yet.
+//! The tasks of a queue that have not been sent to the master yet.
 //!
 //! Tasks normally leave this list quickly. If the master's disk is too small for all inputs, they
-//! wait here and are submitted in groups as earlier tasks finish (X11).
+//! wait here and are submitted in groups as earlier tasks finish. Work therefore continues as long
+//! as each task's own files fit (guarantee X11).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -14,17 +15,17 @@ use super::PendingTask;
 use super::batches::unique_files;
 use crate::submit::input_groups::{GroupedTasks, InputGroups};
 
-/// The tasks that a program has submitted, and that are not sent yet.
+/// The tasks that the application has submitted, but the master has not received.
 #[derive(Debug, Default)]
 pub(super) struct UnsentTasks {
-    /// Tasks whose predecessors and keys are not checked yet, oldest first.
+    /// Tasks whose dependencies and keys have not been checked yet, oldest first.
     pub unchecked: VecDeque<PendingTask>,
-    /// Checked tasks that are waiting for free space for their inputs, by task number.
+    /// Checked tasks that wait for disk space at the master, by task number.
     pub waiting: BTreeMap<u64, PendingTask>,
     /// The tasks that must end before the next group of `waiting` is sent.
     pub awaited: TaskSet,
     pub groups: InputGroups,
-    /// Whether the program's user has been told that tasks wait.
+    /// Whether the warning about the full disk has been printed.
     pub has_warned: bool,
 }
 
@@ -60,14 +61,14 @@ impl UnsentTasks {
 
     /// Removes and returns the first `count` waiting tasks.
     pub fn take_waiting(&mut self, count: usize) -> Vec<PendingTask> {
-        let first = std::iter::from_fn(|| self.waiting.pop_first());
-        first.take(count).map(|(_, task)| task).collect()
+        let oldest_first = std::iter::from_fn(|| self.waiting.pop_first());
+        oldest_first.take(count).map(|(_, task)| task).collect()
     }
 }
 
 impl GroupedTasks for BTreeMap<u64, PendingTask> {
     fn inputs(&self) -> impl Iterator<Item = impl Iterator<Item = FileRef>> {
-        // The tasks of a program need not share a template, so its files count too.
+        // Include each task's template files, because the tasks may have different templates.
         self.values().map(|task| {
             task.template
                 .files()

@@ -14,16 +14,16 @@ use crate::describe::sandbox_path::{is_pattern, local_path};
 /// Where the outputs of one task go.
 #[derive(Clone, Debug)]
 pub enum Destinations {
-    /// Below this directory, under their own names. Commands do this.
+    /// Into this directory, under their own names. Used by the CLI.
     Below(PathBuf),
-    /// To the path that a program has chosen for each.
+    /// To a separate path for each output. Used by the libraries.
     Declared(Arc<[OutputDestination]>),
 }
 
 /// The destination of an output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutputDestination {
-    /// The output's name or pattern in the sandbox.
+    /// The output's name or pattern in the task's directory.
     pub name: String,
     /// The local path; `None` if the output is not downloaded.
     pub path: Option<PathBuf>,
@@ -31,7 +31,7 @@ pub struct OutputDestination {
 }
 
 impl Destinations {
-    /// Returns the directory of a returned file and its name there, if it is downloaded.
+    /// Returns the local directory and name for a returned file, or `None` if it is not downloaded.
     pub(super) fn locate(
         &self,
         name: &RelPath,
@@ -41,22 +41,23 @@ impl Destinations {
             Destinations::Below(dir) => {
                 (!location.is_at_site()).then(|| (dir.clone(), name.clone()))
             }
-            Destinations::Declared(all) => split_file_name(
-                &all[find_declared(all, name.as_str(), location)?].path_of(name.as_str())?,
+            Destinations::Declared(declared_outputs) => split_file_name(
+                &declared_outputs[find_declared(declared_outputs, name.as_str(), location)?].path_of(name.as_str())?,
             ),
         }
     }
 }
 
-/// Returns the index of the output that a returned file belongs to.
+/// Returns the index of the declared output that a returned file belongs to.
 pub(crate) fn find_declared(
-    all: &[OutputDestination],
+    declared_outputs: &[OutputDestination],
     name: &str,
     location: OutputLocation,
 ) -> Option<usize> {
-    // A name may be declared twice: to stay at its site, and to come here after a failure.
-    let covering = (0..all.len()).filter(|at| all[*at].covers(name));
-    covering.min_by_key(|at| all[*at].path.is_none() != location.is_at_site())
+    // A name may be declared twice: kept at the site on success, and downloaded on failure. Prefer
+    // the declaration that matches `location`.
+    let candidates = (0..declared_outputs.len()).filter(|index| declared_outputs[*index].covers(name));
+    candidates.min_by_key(|index| declared_outputs[*index].path.is_none() != location.is_at_site())
 }
 
 /// Splits a path into its directory and its file name, if it has a valid one.
@@ -66,15 +67,15 @@ pub(crate) fn split_file_name(path: &Path) -> Option<(PathBuf, RelPath)> {
 }
 
 impl OutputDestination {
-    /// Finds the matches of this pattern in the directory `dir` of this host. Returns their paths
-    /// and their destinations.
+    /// Matches this output's pattern in the local directory `dir`. Returns the path and destination
+    /// of each match.
     ///
     /// # Errors
     /// Fails if the directory cannot be searched completely.
     pub fn find_matches(&self, dir: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
         let pattern = PathPattern::new(&self.name);
         let (mut matches, mut steps_left) = (Vec::new(), SEARCH_STEPS_MAX);
-        let searched = pattern.search_directory(dir, &mut steps_left, |path| {
+        let result = pattern.search_directory(dir, &mut steps_left, |path| {
             let name = format!("{}/{}", pattern.base(), os_text::encode(&path));
             let name = name.trim_start_matches('/');
             matches.extend(
@@ -83,7 +84,7 @@ impl OutputDestination {
             );
             ControlFlow::Continue(())
         });
-        match searched {
+        match result {
             Ok(()) => Ok(matches),
             Err(SearchError::Io(error)) => Err(error),
             Err(SearchError::TooLarge) => {
@@ -98,12 +99,14 @@ impl OutputDestination {
             || (is_pattern(&self.name) && PathPattern::new(&self.name).covers(name))
     }
 
-    /// Returns the path of the returned file `name`: the given path for a file, and below it for a
-    /// directory. The path of a pattern stands for the directory before the first wildcard, unless
-    /// it ends with the pattern itself.
+    /// Returns the local path for the returned file `name`.
+    ///
+    /// A file goes to `self.path`, and the contents of a directory go below it. For a pattern,
+    /// `self.path` replaces the directories before the first wildcard. If `self.path` ends with the
+    /// same wildcards, they are dropped first.
     pub(crate) fn path_of(&self, name: &str) -> Option<PathBuf> {
         let path = self.path.as_deref()?;
-        let below = |dir: &str| {
+        let relative_to = |dir: &str| {
             Some(
                 local_path(name)
                     .strip_prefix(local_path(dir))
@@ -115,13 +118,14 @@ impl OutputDestination {
             let base = PathPattern::new(&self.name).base();
             let wildcards = local_path(self.name.get(base.len()..)?.trim_start_matches('/'));
             if path.ends_with(&wildcards) {
-                let top = path.ancestors().nth(wildcards.components().count())?;
-                return Some(top.join(below(&base)?));
+                let root = path.ancestors().nth(wildcards.components().count())?;
+                return Some(root.join(relative_to(&base)?));
             }
-            // A directory such as `run[1]` may have matched by its own text.
-            let (dir, last) = split_path(&self.name);
-            if is_pattern(last) || self.strip_name(name).is_none() {
-                return Some(path.join(below(dir).or_else(|| below(&base))?));
+            // A name such as `run[1]/x` looks like a pattern but may have matched literally. It is
+            // then handled as a plain name below.
+            let (dir, file_name) = split_path(&self.name);
+            if is_pattern(file_name) || self.strip_name(name).is_none() {
+                return Some(path.join(relative_to(dir).or_else(|| relative_to(&base))?));
             }
         }
         match self.strip_name(name) {
@@ -151,7 +155,7 @@ mod tests {
 
     #[test]
     fn matches_keep_their_paths_from_the_first_wildcard_on() {
-        for (declared, path, returned, wanted) in [
+        for (declared, path, returned, expected) in [
             ("out/*/stats", "/to", "out/a/stats", "/to/a/stats"),
             (
                 "out/*/stats",
@@ -170,7 +174,7 @@ mod tests {
                 required: false,
             };
             assert!(destination.covers(returned) && !destination.covers("d/other"));
-            assert_eq!(destination.path_of(returned), Some(wanted.into()));
+            assert_eq!(destination.path_of(returned), Some(expected.into()));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Downloads the outputs of tasks and their long standard streams.
+//! Downloads task outputs, and any stdout or stderr that was too large to arrive with the outcome.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use crate::receive::result_places::{ResultPlaces, UnplacedResult};
 use crate::receive::unpack_results::{Unpacked, UnpackedFile, unpack_results};
 use crate::{Client, ClientError, DownloadTarget, ResultFile, StreamContents};
 
-/// The standard streams of a task.
+/// A task's stdout and stderr, and the outputs that arrived in its archive.
 #[derive(Debug, Default)]
 pub struct TaskStreams {
     pub stdout: StreamContents,
@@ -30,15 +30,16 @@ pub struct TaskStreams {
     pub packed_entries: Vec<RelPath>,
 }
 
-/// Downloads the outputs of `outcomes` to their `destinations`, as `places` allows, and long
-/// streams to `streams_dir`.
+/// Downloads the outputs of `outcomes` to their `destinations`, and large streams to `streams_dir`.
+/// `places` decides which existing files may be overwritten.
 ///
 /// An output that cannot be written is recorded in `places` and does not block other outputs. The
 /// same applies to a file that the master has lost and, for a library client, to any file that does
 /// not arrive.
 ///
 /// # Errors
-/// Fails if the master cannot be reached or refuses, or a file for a command does not arrive.
+/// Fails if the master cannot be reached or refuses the request or, for the CLI, if a transfer
+/// fails.
 pub async fn download(
     client: &Client,
     streams_dir: &Path,
@@ -47,14 +48,14 @@ pub async fn download(
     destinations: impl Fn(TaskId) -> Destinations,
 ) -> Result<Vec<TaskStreams>, ClientError> {
     let mut results: BTreeMap<PathBuf, Vec<ResultFile>> = BTreeMap::new();
-    let mut temporary = Vec::new();
-    for (task, ran) in outcomes.iter().filter_map(run_of) {
-        note_lower_limits(places, ran);
-        note_special_files(places, ran);
-        temporary.extend(temporary_files(task, ran).into_iter().flatten());
-        let wanted = LazyCell::new(|| destinations(task));
-        for output in single_files(ran) {
-            if let Some((dir, name)) = wanted.locate(&output.name, output.location) {
+    let mut temp_files = Vec::new();
+    for (task, run_result) in outcomes.iter().filter_map(run_of) {
+        note_lower_limits(places, run_result);
+        note_special_files(places, run_result);
+        temp_files.extend(temporary_files(task, run_result).into_iter().flatten());
+        let task_destinations = LazyCell::new(|| destinations(task));
+        for output in single_files(run_result) {
+            if let Some((dir, name)) = task_destinations.locate(&output.name, output.location) {
                 results
                     .entry(dir)
                     .or_default()
@@ -63,18 +64,18 @@ pub async fn download(
         }
     }
     let temporary_places = Arc::new(ResultPlaces::default());
-    if !temporary.is_empty() {
+    if !temp_files.is_empty() {
         client
             .get_results(
                 streams_dir,
                 &temporary_places,
-                &temporary,
+                &temp_files,
                 Durability::Unsynced,
             )
             .await?;
     }
-    let failed = temporary_places.take_unplaced();
-    if let Some(result) = failed
+    let failures = temporary_places.take_unplaced();
+    if let Some(result) = failures
         .iter()
         .find(|result| places.is_for_command() && !result.is_lost)
     {
@@ -88,56 +89,56 @@ pub async fn download(
             .get_results(dir, places, files, client.durability())
             .await?;
     }
-    let arrived = |file: Option<ResultFile>| {
+    let with_downloaded_path = |file: Option<ResultFile>| {
         let path = streams_dir.join(path_of(&file.as_ref()?.target.name));
-        file.filter(|_| failed.iter().all(|result| result.path != path))
+        file.filter(|_| failures.iter().all(|result| result.path != path))
             .map(|file| (file, path))
     };
-    let mut all = Vec::with_capacity(outcomes.len());
+    let mut all_streams = Vec::with_capacity(outcomes.len());
     for outcome in outcomes {
         let mut streams = TaskStreams::default();
-        if let Some((task, ran)) = run_of(outcome) {
-            let [stdout, stderr, pack] = temporary_files(task, ran).map(arrived);
-            if let Some((pack, path)) = pack {
-                streams = unpack(pack, path, places, destinations(task), client.durability()).await;
+        if let Some((task, run_result)) = run_of(outcome) {
+            let [stdout, stderr, archive_file] = temporary_files(task, run_result).map(with_downloaded_path);
+            if let Some((archive_file, path)) = archive_file {
+                streams = unpack(archive_file, path, places, destinations(task), client.durability()).await;
             }
-            streams.stdout = stream_contents(&ran.stdout, stdout.map(|(_, path)| path));
-            streams.stderr = stream_contents(&ran.stderr, stderr.map(|(_, path)| path));
+            streams.stdout = stream_contents(&run_result.stdout, stdout.map(|(_, path)| path));
+            streams.stderr = stream_contents(&run_result.stderr, stderr.map(|(_, path)| path));
         }
-        all.push(streams);
+        all_streams.push(streams);
     }
-    places.note(|notes| notes.unplaced.extend(failed));
-    Ok(all)
+    places.note(|notes| notes.unplaced.extend(failures));
+    Ok(all_streams)
 }
 
-/// Iterates over the outputs that a task has written and that are in no archive.
-pub(crate) fn single_files(ran: &RunResult) -> impl Iterator<Item = &ReturnedFile> {
-    ran.outputs.iter().filter(|output| output.is_written_file())
+/// Iterates over the output files that a task wrote, except those packed into its archive.
+pub(crate) fn single_files(run_result: &RunResult) -> impl Iterator<Item = &ReturnedFile> {
+    run_result.outputs.iter().filter(|output| output.is_written_file())
 }
 
 fn run_of(outcome: &Outcome) -> Option<(TaskId, &RunResult)> {
     match &outcome.kind {
-        OutcomeKind::Ran { ran, .. } => Some((outcome.task, ran)),
+        OutcomeKind::Ran { ran: run_result, .. } => Some((outcome.task, run_result)),
         OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
     }
 }
 
-/// Returns the files of a task's standard output, its standard error and its archive of outputs.
-fn temporary_files(task: TaskId, ran: &RunResult) -> [Option<ResultFile>; 3] {
-    let of_stream = |stream: &CapturedStream| {
+/// Returns the temporary files for a task's stdout, stderr and output archive, where these exist.
+fn temporary_files(task: TaskId, run_result: &RunResult) -> [Option<ResultFile>; 3] {
+    let stream_file = |stream: &CapturedStream| {
         stream.file.map(|digest| FileRef {
             digest,
             bytes: stream.bytes,
         })
     };
-    let pack = ran
+    let archive_file = run_result
         .outputs
         .iter()
         .find(|output| output.is_archive() && output.is_for_user());
     let files = [
-        ("stdout", of_stream(&ran.stdout)),
-        ("stderr", of_stream(&ran.stderr)),
-        ("outputs.tar", pack.map(|pack| pack.file)),
+        ("stdout", stream_file(&run_result.stdout)),
+        ("stderr", stream_file(&run_result.stderr)),
+        ("outputs.tar", archive_file.map(|archive_file| archive_file.file)),
     ];
     files.map(|(name, file)| {
         let target = DownloadTarget {
@@ -161,29 +162,30 @@ fn stream_contents(stream: &CapturedStream, file: Option<PathBuf>) -> StreamCont
     )
 }
 
-/// Unpacks the archive of a task's outputs, which is at `path`, and removes it.
+/// Unpacks the output archive at `path`, and removes it.
 async fn unpack(
-    pack: ResultFile,
+    archive_file: ResultFile,
     path: PathBuf,
     places: &Arc<ResultPlaces>,
     destinations: Destinations,
     durability: Durability,
 ) -> TaskStreams {
-    let (archive, shared, task) = (path.clone(), Arc::clone(places), pack.task);
+    let (archive, shared_places, task) = (path.clone(), Arc::clone(places), archive_file.task);
     let unpacked =
-        blocking(move || unpack_results(&archive, task, &shared, &destinations, durability)).await;
-    // An archive that stays is removed with its directory.
+        blocking(move || unpack_results(&archive, task, &shared_places, &destinations, durability)).await;
+    // Ignore errors, because a leftover archive is removed with its directory.
     drop(std::fs::remove_file(&path));
     let unpacked = unpacked.unwrap_or_else(|error| Unpacked {
         failure: Some((path, error)),
         ..Unpacked::default()
     });
     if let Some((path, error)) = unpacked.failure {
-        // The master does not store entries separately, so the whole archive must be kept.
+        // Report the whole archive as unwritten, because the master does not store its entries
+        // separately.
         let result = UnplacedResult {
             task,
             path,
-            file: pack,
+            file: archive_file,
             is_lost: false,
             error: error.to_string(),
         };
@@ -196,7 +198,7 @@ async fn unpack(
     }
 }
 
-/// Returns the file that an output is written to as `name`, with its permissions and time.
+/// Describes how to write `output` under `name`, with its permissions and modification time.
 fn result_file(
     task: TaskId,
     output: &ReturnedFile,
@@ -217,19 +219,19 @@ fn result_file(
     }
 }
 
-/// Records which of a worker's limits are lower than the user's limits.
-fn note_lower_limits(places: &ResultPlaces, ran: &RunResult) {
-    for limit in &ran.lower_limits {
+/// Records the worker's resource limits (`ulimit`) that were lower than the user's.
+fn note_lower_limits(places: &ResultPlaces, run_result: &RunResult) {
+    for limit in &run_result.lower_limits {
         places.note(|notes| {
-            let limit = (ran.worker.clone(), limit.kind.to_string(), limit.value);
+            let limit = (run_result.worker.clone(), limit.kind.to_string(), limit.value);
             notes.lower_limits.insert(limit);
         });
     }
 }
 
 /// Records the sockets, pipes and devices among a task's outputs, which are not downloaded.
-fn note_special_files(places: &ResultPlaces, ran: &RunResult) {
-    for special in ran.dropped_names(DropReason::Special) {
+fn note_special_files(places: &ResultPlaces, run_result: &RunResult) {
+    for special in run_result.dropped_names(DropReason::Special) {
         places.note(|notes| {
             if notes.left_out.len() < NAMES_NOTED_MAX {
                 let name = os_text::display(special.as_str());
@@ -239,5 +241,5 @@ fn note_special_files(places: &ResultPlaces, ran: &RunResult) {
     }
 }
 
-/// The most file names to record for the user.
+/// Maximum number of skipped file names recorded for the user.
 const NAMES_NOTED_MAX: usize = 20;

@@ -1,4 +1,5 @@
-//! Groups equal failures, so that each is reported once, with a count and the numbers of its tasks.
+//! Groups identical task failures, so that each is reported once, with a count and the task
+//! numbers.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -22,41 +23,42 @@ pub struct FailureReports {
     groups: Vec<FailureGroup>,
     /// The failed tasks that did not fit into `groups`.
     others: TaskSet,
-    /// The tasks whose files cannot be read, by the error. At most [`GROUPS_MAX`] errors.
+    /// The tasks whose inputs cannot be read, keyed by error message. At most [`GROUPS_MAX`]
+    /// entries.
     unreadable: BTreeMap<String, TaskSet>,
     names_sites: bool,
 }
 
-/// Tasks with the same cause and the same last lines.
+/// Tasks that failed with the same cause and the same error output.
 #[derive(Debug)]
 struct FailureGroup {
     cause: Cause,
     /// See [`compared_lines`].
     compared_lines: String,
     tasks: TaskSet,
-    /// The line that describes the first task, and the last lines of its standard error.
+    /// A one-line description of the first task. `last_lines` is an excerpt of its output.
     headline: String,
     last_lines: String,
     /// The group's other tasks with their commands. Shown only if the list is complete.
     next_commands: Vec<(TaskId, String)>,
 }
 
-/// A failure without what differs from task to task: file names, predecessors and measurements.
+/// A failure without its per-task details, such as file names, predecessors and measurements.
 #[derive(Debug, PartialEq, Eq)]
 enum Cause {
-    /// The limit of a job that tasks have used up.
+    /// The task exceeded this limit of the batch job that ran its worker.
     Job(muster_proto::wire::JobEndCause),
     Exact(Failure),
     Limit(Resource, u64),
     /// An output with this extension is missing.
     Output(String),
-    /// A site has not written an output, for this kind of reason.
+    /// An output could not be written to site storage, for this kind of reason.
     NotStored(Discriminant<muster_proto::wire::WriteFailure>),
     Kind(Discriminant<Failure>),
 }
 
 impl FailureReports {
-    /// Makes the reports name the site of a task besides its worker.
+    /// Makes the reports include each task's site as well as its worker.
     pub fn name_sites(&mut self) {
         self.names_sites = true;
     }
@@ -66,7 +68,7 @@ impl FailureReports {
         let (cause, last_lines) = match &outcome.kind {
             OutcomeKind::Ran { ran, .. } => match &ran.result {
                 Ok(()) => return,
-                // A cancelled task's last output does not explain its failure.
+                // Omit a cancelled task's output, which does not explain why it ended.
                 Err(Failure::Cancelled) => (Cause::of(&Failure::Cancelled), String::new()),
                 Err(failure) => (Cause::of(failure), explaining_lines(ran)),
             },
@@ -135,15 +137,15 @@ impl FailureReports {
             .collect()
     }
 
-    fn headline(&self, outcome: &Outcome, words: &[String]) -> String {
+    fn headline(&self, outcome: &Outcome, arguments: &[String]) -> String {
         let lacks_software = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. } if MissingPart::is_software(&ran.stderr.tail));
         let site = if (self.names_sites || lacks_software) && !outcome.site.is_empty() {
             format!(" at {}", escape_control(&outcome.site))
         } else {
             String::new()
         };
-        let (task, end) = (outcome.task, describe_outcome(outcome));
-        let mut text = format!(" {task}{site} {end}{}\n", describe_command(words));
+        let (task, status) = (outcome.task, describe_outcome(outcome));
+        let mut text = format!(" {task}{site} {status}{}\n", describe_command(arguments));
         if let OutcomeKind::Ran { ran, .. } = &outcome.kind
             && let Err(Failure::NotStored(..)) = ran.result
             && let Some(output) = ran
@@ -168,13 +170,13 @@ impl FailureGroup {
         if count == 1 {
             return first;
         }
-        let what = if self.cause == Cause::Exact(Failure::Cancelled) {
+        let verb_phrase = if self.cause == Cause::Exact(Failure::Cancelled) {
             "were cancelled"
         } else {
             "failed in the same way"
         };
         let tasks = numbers(&self.tasks);
-        let mut text = format!(" {count} tasks {what} ({tasks}). The first:\n{first}");
+        let mut text = format!(" {count} tasks {verb_phrase} ({tasks}). The first:\n{first}");
         if count == 1 + self.next_commands.len() as u64 {
             for (task, command) in self.next_commands.iter().filter(|next| !next.1.is_empty()) {
                 let _ = writeln!(text, "   also {task}{command}");
@@ -200,7 +202,7 @@ impl Cause {
             | Failure::NoCheckpoint(_)
             | Failure::Dependency(_)
             | Failure::NoRoom(_) => Cause::Kind(discriminant(failure)),
-            Failure::NotStored(_, why) => Cause::NotStored(std::mem::discriminant(why)),
+            Failure::NotStored(_, reason) => Cause::NotStored(std::mem::discriminant(reason)),
             Failure::OutlastsJobs(job) => Cause::Job(job.cause),
             Failure::Exit(_)
             | Failure::Signal(_)
@@ -230,12 +232,13 @@ fn numbers(tasks: &TaskSet) -> String {
     describe_tasks(&Vec::from_iter(tasks.ranges()))
 }
 
-/// Returns a colon and the command line; empty if an older master did not report the command.
-fn describe_command(words: &[String]) -> String {
-    if words.is_empty() {
+/// Formats a command as `: COMMAND`. Returns an empty string if an older master did not report the
+/// command.
+fn describe_command(arguments: &[String]) -> String {
+    if arguments.is_empty() {
         return String::new();
     }
-    let mut command = quote_line(words);
+    let mut command = quote_line(arguments);
     if let Some((end, _)) = command.char_indices().nth(COMMAND_CHARS_MAX) {
         command.truncate(end);
         command += " ...";
@@ -243,8 +246,8 @@ fn describe_command(words: &[String]) -> String {
     format!(": {}", escape_control(&command))
 }
 
-/// Returns the excerpt of standard error. If that has no message, the program has probably printed
-/// one to standard output, as Fortran programs do before `stop 1`.
+/// Returns an excerpt of stderr. If stderr has no message, also includes stdout, where for example
+/// Fortran programs print their error before `stop 1`.
 fn explaining_lines(ran: &RunResult) -> String {
     let lacks_message = ErrorExcerpt::of(&String::from_utf8_lossy(&ran.stderr.tail)).lacks_message;
     excerpt(if lacks_message { &ran.stdout.tail } else { &[] }) + &excerpt(&ran.stderr.tail)
@@ -259,25 +262,25 @@ fn excerpt(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// Returns the text that distinguishes failures with the same cause: the `shown` lines, and the
+/// Returns the text that distinguishes failures with the same cause: the `excerpt_lines` lines, and the
 /// preceding lines with their digits removed. If nothing is shown, uses the last line of standard
 /// output, where the program may have printed its error.
-fn compared_lines(outcome: &Outcome, shown: &str) -> String {
+fn compared_lines(outcome: &Outcome, excerpt_lines: &str) -> String {
     let (stream, count): (&[u8], _) = match &outcome.kind {
         OutcomeKind::Ran { ran, .. } if ran.result == Err(Failure::Cancelled) => (&[], 0),
-        OutcomeKind::Ran { ran, .. } if shown.is_empty() => (&ran.stdout.tail, 1),
+        OutcomeKind::Ran { ran, .. } if excerpt_lines.is_empty() => (&ran.stdout.tail, 1),
         OutcomeKind::Ran { ran, .. } => (&ran.stderr.tail, COMPARED_LINES_MAX),
         OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => (&[], 0),
     };
     let text = String::from_utf8_lossy(stream);
-    // The addresses in a backtrace differ from process to process.
+    // Skip backtrace lines, whose addresses differ from process to process.
     let lines = text
         .split_inclusive('\n')
         .rev()
         .filter(|line| !line.trim().is_empty() && !line.contains(" 0x"));
-    let mut earlier = String::from_iter(lines.take(count));
-    earlier.retain(|letter| !letter.is_ascii_digit());
-    without_directories(&(earlier + shown))
+    let mut context = String::from_iter(lines.take(count));
+    context.retain(|letter| !letter.is_ascii_digit());
+    without_directories(&(context + excerpt_lines))
 }
 
 /// Shortens each absolute path to its base name. Programs such as Python print the path of the
@@ -291,9 +294,9 @@ fn without_directories(text: &str) -> String {
         .collect()
 }
 
-/// The most distinct failures to describe.
+/// Maximum number of distinct failures to describe.
 const GROUPS_MAX: usize = 20;
-/// Commands that a group lists besides its first.
+/// Maximum number of commands that a group lists after its first.
 const COMMANDS_SHOWN_MAX: usize = 9;
 const COMPARED_LINES_MAX: usize = 30;
 const COMMAND_CHARS_MAX: usize = 160;
@@ -362,38 +365,38 @@ mod tests {
 
     #[test]
     fn tracebacks_differ_by_their_messages_and_not_by_their_times() {
-        let said = ["10:01 NoFile", "10:02 NoFile", "10:03 OutOfMemory"];
-        let told = describe(said.map(|message| {
+        let stderr = ["10:01 NoFile", "10:02 NoFile", "10:03 OutOfMemory"];
+        let report = describe(stderr.map(|message| {
             (
                 Failure::Exit(1),
                 format!("{message}\n{}", "at main\n".repeat(12)),
             )
         }));
         assert!(
-            told.starts_with(" 2 tasks failed in the same way (tasks 1-2)"),
-            "{told}"
+            report.starts_with(" 2 tasks failed in the same way (tasks 1-2)"),
+            "{report}"
         );
     }
 
     #[test]
     fn missing_outputs_differ_by_their_extensions() {
         let missing = |name| Failure::OutputMissing(muster_proto::RelPath::new(name).unwrap());
-        let told = describe(["1.b", "2.a", "3.a"].map(|name| (missing(name), String::new())));
+        let report = describe(["1.b", "2.a", "3.a"].map(|name| (missing(name), String::new())));
         assert!(
-            told.contains(" 2 tasks failed in the same way (tasks 2-3)"),
-            "{told}"
+            report.contains(" 2 tasks failed in the same way (tasks 2-3)"),
+            "{report}"
         );
     }
 
     #[test]
     fn failures_that_differ_only_in_a_predecessor_are_one_report() {
-        let told =
+        let report =
             describe((1..=50).map(|task| (Failure::Dependency(TaskId(task)), String::new())));
         assert!(
-            told.starts_with(" 50 tasks failed in the same way"),
-            "{told}"
+            report.starts_with(" 50 tasks failed in the same way"),
+            "{report}"
         );
-        assert_eq!(told.lines().count(), 2, "{told}");
+        assert_eq!(report.lines().count(), 2, "{report}");
     }
 
     #[test]

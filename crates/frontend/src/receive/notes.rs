@@ -1,4 +1,6 @@
-//! Warns when a task's conditions differed from running the same command in the user's shell (U1).
+//! Warns when a task behaved differently than the same command would in the user's shell, for
+//! example because a file was not uploaded. Muster promises to name such differences (guarantee
+//! U1).
 //!
 //! A front end creates one [`RunNotes`], adds each result with the [`TaskFacts`] that it knows, and
 //! shows the notes at the end. The commands and Python's `map` differ only in their [`Syntax`].
@@ -31,13 +33,13 @@ pub use related_files::{RelatedFiles, relative_words};
 pub use sandbox_notice::SandboxNotice;
 use unsent_files::{UnsentFiles, complaints};
 
-/// What a front end knows of a task that has ended.
+/// Information about a finished task that the front end provides.
 pub trait TaskFacts {
     /// Whether the task is a shell command for the default shell.
     fn prefers_bash(&self) -> bool;
     fn program(&self) -> String;
-    /// Returns the directory from which the task's files were uploaded; `None` if the task ran in
-    /// place, or its files are unknown.
+    /// Returns the directory from which the task's files were uploaded, or `None` if the task ran
+    /// with `--in-place` or its files are unknown.
     fn directory(&self) -> Option<&str>;
     /// Returns the paths of the task's inputs that are outside `directory`.
     fn outside_inputs(&self) -> Vec<String>;
@@ -45,7 +47,7 @@ pub trait TaskFacts {
     fn retain_unsent(&self, paths: &mut Vec<String>);
 }
 
-/// The way in which notes write options.
+/// The syntax in which notes suggest options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Syntax {
     /// `--input 'a'`
@@ -67,7 +69,7 @@ pub struct RunNotes {
     without_bash: Occurrences,
     /// The names of processes that were killed when their task ended.
     killed: Occurrences,
-    /// Whether a task has failed for another cause than a missing program.
+    /// Whether a task has failed for a reason other than a missing program.
     has_failure: bool,
     has_sandboxes: bool,
 }
@@ -82,7 +84,8 @@ struct Occurrences {
 }
 
 impl RunNotes {
-    /// Begins the notes of tasks whose inputs have these related files.
+    /// Creates an empty set of notes. `related` lists companion files of the inputs that are not
+    /// uploaded.
     pub fn new(syntax: Syntax, related: RelatedFiles) -> RunNotes {
         RunNotes {
             syntax,
@@ -95,49 +98,50 @@ impl RunNotes {
     /// also report.
     pub fn add(
         &mut self,
-        ran: &RunResult,
+        run_result: &RunResult,
         stderr: &StreamContents,
         task: &dyn TaskFacts,
     ) -> Option<MissingProgram> {
-        let is_read = ran.stderr.file.is_some() && ran.stderr.bytes <= STDERR_BYTES_MAX;
-        let whole = is_read.then(|| stderr.read().ok()).flatten();
-        let stderr = os_text::encode(whole.as_ref().unwrap_or(&ran.stderr.tail));
-        self.related.remove_written(ran);
-        // After `2>&1`, the messages are on standard output.
-        let printed = complaints(&ran.stdout.tail);
-        self.unsent.add(ran, &(printed + &stderr), task);
-        self.dropped.add(ran);
+        let should_read_file = run_result.stderr.file.is_some() && run_result.stderr.bytes <= STDERR_BYTES_MAX;
+        let full_stderr = should_read_file.then(|| stderr.read().ok()).flatten();
+        let stderr = os_text::encode(full_stderr.as_ref().unwrap_or(&run_result.stderr.tail));
+        self.related.remove_written(run_result);
+        // Search stdout too, because `2>&1` sends error messages there.
+        let stdout_errors = complaints(&run_result.stdout.tail);
+        self.unsent.add(run_result, &(stdout_errors + &stderr), task);
+        self.dropped.add(run_result);
         self.has_sandboxes |= task.directory().is_some();
-        let has_started = ran.measured.wall.0 > 0;
-        if has_started && task.prefers_bash() && !ran.ran_in_bash {
-            self.without_bash.add([ran.worker.clone()]);
+        let has_started = run_result.measured.wall.0 > 0;
+        if has_started && task.prefers_bash() && !run_result.ran_in_bash {
+            self.without_bash.add([run_result.worker.clone()]);
         }
-        if !ran.killed_processes.is_empty() {
-            self.killed.add(ran.killed_processes.iter().cloned());
+        if !run_result.killed_processes.is_empty() {
+            self.killed.add(run_result.killed_processes.iter().cloned());
         }
-        let missing = MissingProgram::find(ran, &stderr, task);
-        self.has_failure |= ran.result.is_err() && missing.is_none();
+        let missing = MissingProgram::find(run_result, &stderr, task);
+        self.has_failure |= run_result.result.is_err() && missing.is_none();
         let missing = missing?;
         let is_known = self.missing_programs.contains_key(&missing.name);
         if !is_known && self.missing_programs.len() >= NAMES_NOTED_MAX {
             return None;
         }
         let workers = self.missing_programs.entry(missing.name.clone());
-        workers.or_default().add([ran.worker.clone()]);
+        workers.or_default().add([run_result.worker.clone()]);
         Some(missing)
     }
 
-    /// Makes the warning about a missing program name the task for which [`RunNotes::add`] found it.
+    /// Adds `task` to the warning about a missing program that [`RunNotes::add`] returned.
     pub fn name_task(&mut self, missing: &MissingProgram, task: TaskId) {
         if let Some(occurrences) = self.missing_programs.get_mut(&missing.name) {
             occurrences.numbers.insert(task);
         }
     }
 
-    /// Adds the messages in the logs that a task has returned to `output_dir`, as after `2> x.log`.
+    /// Searches the log files that a task returned to `output_dir` for error messages, to cover
+    /// commands with `2> x.log`.
     pub fn add_logs(
         &mut self,
-        ran: &RunResult,
+        run_result: &RunResult,
         output_dir: impl Fn() -> PathBuf,
         task: &dyn TaskFacts,
     ) {
@@ -146,7 +150,7 @@ impl RunNotes {
                 .next()
                 .is_some_and(|extension| LOG_ENDINGS.contains(&extension))
         };
-        let logs = ran.outputs.iter().filter(|output| {
+        let logs = run_result.outputs.iter().filter(|output| {
             output.is_for_user()
                 && !output.is_archive()
                 && (1..=STDERR_BYTES_MAX).contains(&output.file.bytes)
@@ -154,10 +158,10 @@ impl RunNotes {
         });
         let logs = logs.flat_map(|log| fs::read(output_dir().join(local_path(log.name.as_str()))));
         let messages = String::from_iter(logs.map(|bytes| complaints(&bytes)));
-        self.unsent.add(ran, &messages, task);
+        self.unsent.add(run_result, &messages, task);
     }
 
-    /// Returns the notes that may mean a wrong result. Even a quiet command prints them.
+    /// Returns the notes that may indicate a wrong result. They are printed even in quiet mode.
     pub fn warnings(&self) -> Vec<String> {
         let programs = self.missing_programs.iter().map(|(name, workers)| {
             let mut advice = missing_program::advice(name);
@@ -195,7 +199,7 @@ impl RunNotes {
         warnings
     }
 
-    /// Returns the other notes, which belong to a summary.
+    /// Returns the less important notes, for the final summary.
     pub fn summary(&self) -> Vec<String> {
         let killed = (self.killed.tasks > 0).then(|| {
             format!(
@@ -211,7 +215,7 @@ impl RunNotes {
             .collect()
     }
 
-    /// Whether a note names a file that a task did not get.
+    /// Returns whether a note mentions a file that was not uploaded.
     pub fn names_unsent_file(&self) -> bool {
         !self.unsent.describe(self.syntax).is_empty()
     }
@@ -220,8 +224,8 @@ impl RunNotes {
 impl Occurrences {
     fn add(&mut self, names: impl IntoIterator<Item = String>) {
         self.tasks += 1;
-        let room = NAMES_NOTED_MAX.saturating_sub(self.names.len());
-        self.names.extend(names.into_iter().take(room));
+        let capacity_left = NAMES_NOTED_MAX.saturating_sub(self.names.len());
+        self.names.extend(names.into_iter().take(capacity_left));
     }
 
     fn tasks(&self) -> String {
@@ -234,7 +238,7 @@ impl Occurrences {
 }
 
 impl Syntax {
-    /// Returns the option that sends a path or pattern.
+    /// Formats the option that uploads a path or pattern.
     pub(crate) fn input(self, path: &str) -> String {
         self.option("input", &[path.to_owned()])
     }
@@ -246,7 +250,7 @@ impl Syntax {
         }
     }
 
-    /// Returns the two ways to run tasks without naming their files.
+    /// Formats the two ways to run tasks without listing their files.
     pub(crate) fn recipes(self) -> &'static str {
         match self {
             Syntax::CommandLine => "--in-place, or --input . --output .",
@@ -254,15 +258,16 @@ impl Syntax {
         }
     }
 
-    /// Returns an option that may be repeated, with its values quoted.
+    /// Formats a repeatable option with its quoted values.
     fn option(self, name: &str, values: &[String]) -> String {
         let values = values.iter().map(|value| shown(value));
         match self {
             Syntax::CommandLine => {
                 let with_name = |value: String| {
-                    // After a space, a value with a leading dash would be parsed as an option.
-                    let between = if value.starts_with('-') { '=' } else { ' ' };
-                    format!("--{name}{between}{}", single_quote(&value))
+                    // Use `=` before a value with a leading dash, which would otherwise be parsed
+                    // as an option.
+                    let separator = if value.starts_with('-') { '=' } else { ' ' };
+                    format!("--{name}{separator}{}", single_quote(&value))
                 };
                 Vec::from_iter(values.map(with_name)).join(" ")
             }
@@ -271,12 +276,12 @@ impl Syntax {
     }
 }
 
-/// Returns a text of a user or a task as it may be printed.
+/// Escapes text from a user or task for display.
 pub(crate) fn shown(text: &str) -> String {
     escape_control(&os_text::display(text))
 }
 
-/// Lists the first names.
+/// Joins the first few names with commas, and adds `...` if there are more.
 pub(crate) fn list(names: &[String]) -> String {
     let first = names.iter().take(NAMES_SHOWN_MAX).map(|name| shown(name));
     let rest = (names.len() > NAMES_SHOWN_MAX).then(|| "...".to_owned());
@@ -285,7 +290,7 @@ pub(crate) fn list(names: &[String]) -> String {
 
 const LOG_ENDINGS: [&str; 4] = ["log", "err", "stderr", "errors"];
 const NAMES_SHOWN_MAX: usize = 5;
-/// The most names to keep for one note.
+/// Maximum number of names stored for one note.
 const NAMES_NOTED_MAX: usize = 20;
 /// Standard error up to this size is searched in full. Otherwise only its tail is searched.
 const STDERR_BYTES_MAX: u64 = 1 << 20;

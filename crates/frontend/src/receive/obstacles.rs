@@ -1,7 +1,8 @@
-//! Tells a waiting user why tasks cannot start: no worker fits, a pool starts none, or a disk is
-//! full.
+//! Tells a waiting user why tasks cannot start, for example because no worker fits, a pool fails to
+//! start workers, or a disk is full.
 //!
-//! Errors are ignored here, because the waiting command or library learns of a lost master itself.
+//! Request errors are ignored here, because the waiting command or library detects a lost master
+//! itself.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -29,38 +30,40 @@ pub async fn find_blocked(client: &Client) -> Vec<([TaskId; 2], String)> {
         .collect()
 }
 
-/// Reports, once per reason, why awaited tasks are blocked. Only awaited tasks have a `name`.
+/// Prints why tasks are blocked, once per reason. `task_name` returns a task's display name, or `None`
+/// if the caller is not waiting for that task.
 pub async fn watch_blocked(
     client: &Client,
     is_waiting: &(dyn Fn() -> bool + Sync),
-    name: &(dyn Fn(TaskId) -> Option<String> + Sync),
-    tell: fn(&str),
+    task_name: &(dyn Fn(TaskId) -> Option<String> + Sync),
+    print: fn(&str),
 ) -> Infallible {
-    let mut told = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     loop {
         sleep(BLOCKED_INTERVAL).await;
         if !is_waiting() {
             continue;
         }
         for (tasks, reason) in find_blocked(client).await {
-            if let Some(task) = tasks.into_iter().find_map(name)
-                && told.len() < REASONS_MAX
-                && told.insert(reason.clone())
+            if let Some(task) = tasks.into_iter().find_map(task_name)
+                && reported.len() < REASONS_MAX
+                && reported.insert(reason.clone())
             {
-                tell(&format!("{task} waits: {}", escape_control(&reason)));
+                print(&format!("{task} waits: {}", escape_control(&reason)));
             }
         }
     }
 }
 
-/// Reports each problem once: an obstacle at once, and any other problem when it has lasted a while.
+/// Polls the master's status and prints each problem once: immediately if it keeps tasks from
+/// starting, and otherwise when it persists.
 ///
-/// A status costs the master and its foremen time for each worker, so a large federation is asked
-/// less often.
+/// Large federations are polled less often, because the cost of a status grows with the number of
+/// workers.
 pub async fn watch_problems(
     client: &Client,
     is_waiting: &(dyn Fn() -> bool + Sync),
-    tell: fn(&str),
+    print: fn(&str),
 ) -> Infallible {
     let (mut problems, mut interval) = (ProblemWatch::default(), STATUS_INTERVAL);
     loop {
@@ -74,7 +77,7 @@ pub async fn watch_problems(
             } else {
                 STATUS_INTERVAL
             };
-            problems.report(&status, tell);
+            problems.report(&status, print);
         }
     }
 }
@@ -82,29 +85,30 @@ pub async fn watch_problems(
 #[derive(Default)]
 struct ProblemWatch {
     told: Vec<Sentence<Note>>,
-    /// The problems of the last status, each with the number of statuses in a row that had it.
+    /// The problems in the last status, each with the number of consecutive statuses that showed
+    /// it.
     current: Vec<(Sentence<Note>, u32)>,
 }
 
 impl ProblemWatch {
-    fn report(&mut self, status: &StatusReply, tell: fn(&str)) {
-        let before = std::mem::take(&mut self.current);
+    fn report(&mut self, status: &StatusReply, print: fn(&str)) {
+        let previous = std::mem::take(&mut self.current);
         for problem in status.problems() {
-            let seen = before
+            let streak = previous
                 .iter()
                 .find(|(note, _)| note.is_like(problem.note))
-                .map_or(0, |(_, seen)| *seen);
-            self.current.push((problem.note.clone(), seen + 1));
+                .map_or(0, |(_, streak)| *streak);
+            self.current.push((problem.note.clone(), streak + 1));
         }
-        let lasting = self
+        let persistent = self
             .current
             .iter()
-            .filter(|(_, seen)| *seen >= STATUSES_BEFORE_REPORT)
+            .filter(|(_, streak)| *streak >= STATUSES_BEFORE_REPORT)
             .map(|(note, _)| note);
-        for note in status.obstacles().chain(lasting) {
-            if self.told.len() < NOTES_MAX && !self.told.iter().any(|told| told.is_like(note)) {
+        for note in status.obstacles().chain(persistent) {
+            if self.told.len() < NOTES_MAX && !self.told.iter().any(|reported| reported.is_like(note)) {
                 self.told.push(note.clone());
-                tell(&escape_control(&note.with_remedy()));
+                print(&escape_control(&note.with_remedy()));
             }
         }
     }
@@ -113,7 +117,8 @@ impl ProblemWatch {
 /// How many consecutive statuses must show a problem before it is reported. This takes about ten
 /// seconds, in which a lost link usually recovers.
 const STATUSES_BEFORE_REPORT: u32 = 5;
-/// Long enough for a worker that was started together with the submit to connect.
+/// Interval between checks for blocked tasks. Long enough for a worker that was started together
+/// with the submit to connect.
 const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 const FEW_WORKERS: u64 = 100;

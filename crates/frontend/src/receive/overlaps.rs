@@ -1,4 +1,7 @@
-//! Asks the master for successful in-place tasks whose files may be corrupt (W8).
+//! Reports `--in-place` tasks of which two attempts ran at the same time.
+//!
+//! Both attempts wrote to the user's directory, so the files may be corrupt even if the task
+//! succeeded. Such overlaps must be reported (guarantee W8).
 
 use std::time::Duration;
 
@@ -9,12 +12,13 @@ use tokio::time::timeout;
 
 use crate::connect::client::Client;
 
-/// Reports the selected tasks whose attempts overlapped, and then turns a success into a failure.
+/// Warns about the selected tasks whose attempts overlapped. If there are any, changes a successful
+/// `exit` to a failure.
 pub async fn report_overlaps(
     client: &Client,
     exit: ExitCode,
     is_selected: impl Fn(TaskId) -> bool,
-    tell: fn(&str),
+    print: fn(&str),
 ) -> ExitCode {
     let mut selected = find_overlapped(client).await;
     selected.retain(|task| is_selected(*task));
@@ -22,7 +26,7 @@ pub async fn report_overlaps(
         return exit;
     }
     let numbers = Vec::from_iter(selected.iter().map(|task| task.0.to_string())).join(",");
-    tell(&format!(
+    print(&format!(
         "warning: {} with `muster retry {numbers}`, unless you already have. Also repeat the tasks that have read these files",
         Note {
             origin: None,
@@ -38,7 +42,8 @@ pub async fn report_overlaps(
 
 /// Returns the finished tasks whose attempts overlapped.
 pub(crate) async fn find_overlapped(client: &Client) -> Vec<TaskId> {
-    // A command that has all its results does not wait for a master that has just gone away.
+    // Use a short timeout, so that a command that already has its results does not wait for an
+    // unreachable master.
     let Ok(Ok(Some(overview))) = timeout(Duration::from_secs(5), client.overview()).await else {
         return Vec::new();
     };

@@ -1,16 +1,17 @@
-//! Decides whether a result may replace a file. The table in the book's page on files describes it.
+//! Decides whether a downloaded result may overwrite an existing file. The user guide's page on
+//! files has the rules as a table.
 
 use muster_proto::TaskId;
 
 use super::result_places::{FileTime, RenameReason};
 use crate::records::deliveries::ResultSource;
 
-/// What is known of the task that a result comes from.
+/// What is known about the task that produced a result.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TaskOrigin {
     /// When the task was submitted.
     pub submitted: Option<FileTime>,
-    /// The task's place in a recorded run.
+    /// The task's run and number, if this computer has a record of it.
     pub recorded: Option<ResultSource>,
     /// Whether the task was cancelled, so that its files may be incomplete.
     pub is_interrupted: bool,
@@ -20,14 +21,14 @@ pub struct TaskOrigin {
 /// Where a task was submitted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Provenance {
-    /// By a command on this computer, for the directory that receives its results.
+    /// Submitted by a command on this computer, for the directory that receives its results.
     #[default]
     Here,
-    /// On this computer, in another directory.
+    /// Submitted on this computer, but from another directory.
     OtherDirectory,
-    /// By a program in this directory, or on another computer.
+    /// Submitted through a library in this directory, or from another computer.
     Foreign { has_succeeded: bool },
-    /// By the retry of a foreign task. The age of its inputs is unknown.
+    /// A retry of a `Foreign` task. The age of its inputs is unknown.
     ForeignRetry,
 }
 
@@ -57,57 +58,57 @@ pub(super) enum Verdict {
     MoveAside(TaskId),
 }
 
-/// Decides between the result of `task` and an existing file.
+/// Decides what to do when a result of `task` has the same path as an existing file.
 pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Verdict {
-    let own = result.recorded;
-    let (source, is_since_submit) = match file {
-        ExistingFile::JustPlaced(other, source, provenance) => {
-            return match source.zip(own) {
-                Some((source, own)) if source.may_be_overwritten_by(own) => Verdict::Replace,
-                Some((source, own)) if source.is_outdated_by(own) => Verdict::MoveAside(other),
-                None if [provenance, result.provenance] == [FOREIGN_SUCCESS; 2] && other < task => {
-                    Verdict::MoveAside(other)
+    let incoming = result.recorded;
+    let (source, changed_since_submit) = match file {
+        ExistingFile::JustPlaced(other_task, source, provenance) => {
+            return match source.zip(incoming) {
+                Some((source, incoming)) if source.may_be_overwritten_by(incoming) => Verdict::Replace,
+                Some((source, incoming)) if source.is_outdated_by(incoming) => Verdict::MoveAside(other_task),
+                None if [provenance, result.provenance] == [FOREIGN_SUCCESS; 2] && other_task < task => {
+                    Verdict::MoveAside(other_task)
                 }
-                Some(_) | None => Verdict::Keep(RenameReason::SameName(other)),
+                Some(_) | None => Verdict::Keep(RenameReason::SameName(other_task)),
             };
         }
         ExistingFile::Delivered {
             source,
-            is_since_submit,
-        } => (Some(source), is_since_submit),
-        ExistingFile::Unknown { is_since_submit } => (None, is_since_submit),
+            is_since_submit: changed_since_submit,
+        } => (Some(source), changed_since_submit),
+        ExistingFile::Unknown { is_since_submit: changed_since_submit } => (None, changed_since_submit),
     };
-    let success = source.filter(|source| source.has_succeeded);
-    let is_of_same_study = source
-        .zip(own)
-        .is_some_and(|(source, own)| source.directory == own.directory);
-    match (result.provenance, source.zip(own)) {
+    let successful_source = source.filter(|source| source.has_succeeded);
+    let is_from_same_directory = source
+        .zip(incoming)
+        .is_some_and(|(source, incoming)| source.directory == incoming.directory);
+    match (result.provenance, source.zip(incoming)) {
         (Provenance::ForeignRetry, _) => Verdict::Keep(RenameReason::UnknownOrigin),
-        (_, Some((source, own))) if is_later(source, own) => Verdict::Keep(RenameReason::LaterRun),
-        (Provenance::OtherDirectory, _) if !is_of_same_study => {
+        (_, Some((source, incoming))) if is_later(source, incoming) => Verdict::Keep(RenameReason::LaterRun),
+        (Provenance::OtherDirectory, _) if !is_from_same_directory => {
             Verdict::Keep(RenameReason::OtherDirectory)
         }
-        _ if result.is_interrupted && success.is_some() => Verdict::Keep(RenameReason::Interrupted),
-        (_, Some((source, own))) if is_since_submit && source.is_outdated_by(own) => {
+        _ if result.is_interrupted && successful_source.is_some() => Verdict::Keep(RenameReason::Interrupted),
+        (_, Some((source, incoming))) if changed_since_submit && source.is_outdated_by(incoming) => {
             Verdict::MoveAside(source.task)
         }
-        (_, Some((source, own))) if source.may_be_overwritten_by(own) => Verdict::Replace,
-        _ if is_since_submit => Verdict::Keep(RenameReason::ChangedMeanwhile),
-        (FOREIGN_SUCCESS, _) => success.map_or(Verdict::ReplaceAndName, |source| {
+        (_, Some((source, incoming))) if source.may_be_overwritten_by(incoming) => Verdict::Replace,
+        _ if changed_since_submit => Verdict::Keep(RenameReason::ChangedMeanwhile),
+        (FOREIGN_SUCCESS, _) => successful_source.map_or(Verdict::ReplaceAndName, |source| {
             Verdict::MoveAside(source.task)
         }),
-        (Provenance::Foreign { .. }, _) => success.map_or(Verdict::ReplaceAndName, |_| {
+        (Provenance::Foreign { .. }, _) => successful_source.map_or(Verdict::ReplaceAndName, |_| {
             Verdict::Keep(RenameReason::UnknownOrigin)
         }),
         (Provenance::Here | Provenance::OtherDirectory, _) => Verdict::Replace,
     }
 }
 
-/// Returns whether `source` is a success that was submitted after the task `own`.
-pub(super) fn is_later(source: ResultSource, own: ResultSource) -> bool {
+/// Returns whether `source` succeeded and was submitted after `incoming`.
+pub(super) fn is_later(source: ResultSource, incoming: ResultSource) -> bool {
     ResultSource {
         has_succeeded: true,
-        ..own
+        ..incoming
     }
     .is_outdated_by(source)
 }

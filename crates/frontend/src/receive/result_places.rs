@@ -1,4 +1,5 @@
-//! Chooses the names under which the results of one command are placed.
+//! Chooses the file names for downloaded results, so that they do not overwrite the user's edits or
+//! other results.
 //!
 //! The downloader calls `ResultPlaces::choose` for each file. It looks up the origin of any
 //! existing file in this command's results and in the records, and `replacement` decides which file
@@ -26,15 +27,15 @@ use crate::records::run_record::short_contents;
 /// Tracks the results that a command has written, and the results that it could not write to the
 /// requested paths.
 ///
-/// The default is the policy of libraries: each result replaces the file of its name.
+/// The default value has the libraries' policy: results always overwrite existing files.
 #[derive(Debug, Default)]
 pub struct ResultPlaces {
-    /// The time of the file system when the command began: seconds and nanoseconds. Files that changed later are the
-    /// user's.
+    /// The file system's time when the command started. Files that changed later count as edited by
+    /// the user.
     since: Option<FileTime>,
-    /// Whether a command receives the results. Only commands protect existing files.
+    /// Whether the results are for a CLI command. Only commands protect existing files.
     is_for_command: bool,
-    /// The directory in which the command's own workers leave outputs.
+    /// The directory in which local workers leave *direct* outputs, which bypass the master.
     direct_dir: Option<PathBuf>,
     inner: Mutex<Placed>,
 }
@@ -44,15 +45,15 @@ pub type FileTime = (i64, i64);
 
 #[derive(Debug, Default)]
 struct Placed {
-    /// The tasks whose results come next.
+    /// The origins of the tasks in the batch that is being downloaded.
     origins: HashMap<TaskId, TaskOrigin>,
-    /// The recorded deliveries, once they are needed.
+    /// The files that earlier runs delivered, loaded lazily.
     deliveries: Option<DeliveryFinder>,
-    /// The current generation of written results.
+    /// The most recently written results.
     written: HashMap<PlaceKey, Written>,
-    /// The generation before `written`. Even older results are protected by their change times.
+    /// The previous contents of `written`. Even older results are protected by their change times.
     older: HashMap<PlaceKey, Written>,
-    /// The paths of each task's results since these were last taken.
+    /// The files written for each task, until `take_files` removes them.
     files: HashMap<TaskId, Vec<PlacedFile>>,
     notes: ResultNotes,
 }
@@ -78,9 +79,9 @@ struct Written {
 /// A directory's device and inode, and a name in it.
 type PlaceKey = (u64, u64, Vec<u8>);
 
-/// The most overwritten files that a note lists.
+/// Maximum number of overwritten files that a note lists.
 const REPLACED_NAMES_MAX: usize = 5;
-/// Results in one generation of [`Placed`]: about 20 MB.
+/// Maximum number of entries in `written` (about 20 MB).
 const GENERATION_RESULTS_MAX: usize = 100_000;
 
 /// Notes about results for the user.
@@ -88,15 +89,18 @@ const GENERATION_RESULTS_MAX: usize = 100_000;
 pub struct ResultNotes {
     /// Results that were renamed because their name was taken.
     pub apart: Vec<RenamedResult>,
-    /// The number of files that results of programs or other computers have replaced, and the first.
+    /// The number of files overwritten by results of tasks from libraries or other computers, and
+    /// the first few paths.
     pub replaced: (usize, Vec<PathBuf>),
-    /// The number of results of `--output .` whose name another task had taken, and the first.
+    /// The number of `--output .` results moved aside because another task had the same name, and
+    /// the first of them.
     pub set_aside: Option<(u64, RenamedResult)>,
-    /// Results that could not be placed.
+    /// Results that could not be written.
     pub unplaced: Vec<UnplacedResult>,
-    /// Sockets, pipes, devices, and links that lead out of a task's directory.
+    /// Skipped outputs: sockets, pipes, devices, and links that point outside a task's directory.
     pub left_out: Vec<String>,
-    /// Limits that are lower where tasks ran in the user's directory than here: worker, name, value.
+    /// Resource limits that were lower for `--in-place` tasks than in this process, as worker,
+    /// limit name and value.
     pub lower_limits: BTreeSet<(String, String, u64)>,
 }
 
@@ -114,35 +118,36 @@ pub struct RenamedResult {
 /// The reason why a result was saved under a different name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenameReason {
-    /// This other task has returned a file of the same name.
+    /// The given task has returned a file with the same name.
     SameName(TaskId),
-    /// The user has changed the file of this name since the command began, or since the submit.
+    /// The user has changed the existing file since the command started or the task was submitted.
     ChangedMeanwhile,
-    /// The file of this name is the result of a later run.
+    /// The existing file is the result of a later run.
     LaterRun,
-    /// The task was submitted in another directory, and the file of this name is not from there.
+    /// The task was submitted from another directory, and the existing file did not come from
+    /// there.
     OtherDirectory,
-    /// The task has no record, so the file of this name may be the better result.
+    /// The task has no record, so the existing file may be the better result.
     UnknownOrigin,
-    /// The task was interrupted, and the file of this name is a complete result.
+    /// The task was interrupted, and the existing file is a complete result.
     Interrupted,
 }
 
-/// A result that could not be placed.
+/// A result that could not be written.
 #[derive(Clone, Debug)]
 pub struct UnplacedResult {
     pub task: TaskId,
-    /// The wanted path.
+    /// The requested path.
     pub path: PathBuf,
     pub file: ResultFile,
-    /// The system's error.
+    /// The error message.
     pub error: String,
     /// Whether the master has lost the file, so that no later command can download it either.
     pub is_lost: bool,
 }
 
 impl ResultPlaces {
-    /// Begins a command that returns results to `dir`, or below it.
+    /// Creates the tracker for a command that downloads results into `dir`.
     pub fn begin(dir: &Path) -> ResultPlaces {
         ResultPlaces {
             since: Some(file_system_time(dir)),
@@ -151,7 +156,7 @@ impl ResultPlaces {
         }
     }
 
-    /// Says where the command's own workers leave outputs.
+    /// Sets the directory in which local workers leave direct outputs.
     #[must_use]
     pub fn with_direct_dir(self, direct_dir: Option<PathBuf>) -> ResultPlaces {
         ResultPlaces { direct_dir, ..self }
@@ -163,14 +168,14 @@ impl ResultPlaces {
         Some(muster_proto::task::direct_output_path(dir, number))
     }
 
-    /// Whether a command receives the results. If a file does not arrive, a command exits and
-    /// leaves the outcome at the master for the next command. A library fails only the affected
-    /// task.
+    /// Returns whether the results are for a CLI command. If a download fails, a command exits and
+    /// leaves the outcome at the master for the next command, whereas a library fails only the
+    /// affected task.
     pub(crate) fn is_for_command(&self) -> bool {
         self.is_for_command
     }
 
-    /// Sets the origins of the tasks whose results come next.
+    /// Sets the origins of the tasks in the next batch of downloads.
     pub fn set_origins(&self, origins: HashMap<TaskId, TaskOrigin>) {
         self.lock().origins = origins;
     }
@@ -180,9 +185,9 @@ impl ResultPlaces {
         self.lock().files.remove(&task).unwrap_or_default()
     }
 
-    /// Moves a task's results whose names other tasks have taken into `dir`. With `--output .`
-    /// these are mostly by-products, such as `Rplots.pdf`. A file that cannot be moved is left in
-    /// place.
+    /// Moves into `dir` the results of `task` that collided with another task's. With `--output .`
+    /// these are mostly by-products, such as `Rplots.pdf`. A file that cannot be moved stays where
+    /// it is.
     pub(crate) fn set_aside(&self, task: TaskId, dir: &Path) {
         let Placed { notes, files, .. } = &mut *self.lock();
         notes.apart.retain(|result| {
@@ -217,7 +222,7 @@ impl ResultPlaces {
         });
     }
 
-    /// Notes a directory that a task has returned. Its digest is 0.
+    /// Records a directory that a task has returned.
     pub(crate) fn add_directory(&self, task: TaskId, path: PathBuf) {
         self.add_file(task, path, 0);
     }
@@ -235,7 +240,7 @@ impl ResultPlaces {
         change(&mut self.lock().notes);
     }
 
-    /// Removes and returns the results that could not be placed.
+    /// Removes and returns the results that could not be written.
     pub fn take_unplaced(&self) -> Vec<UnplacedResult> {
         std::mem::take(&mut self.lock().notes.unplaced)
     }
@@ -259,18 +264,19 @@ impl ResultPlaces {
             self.add_file(task, path.to_owned(), short_contents(digest));
             return Ok(name.to_vec());
         }
-        // By device and inode, because links can give one directory several paths.
+        // Identify the directory by device and inode, because symbolic links can give it several
+        // paths.
         let (device, inode) = muster_store::publish::identify(dir)?;
         let key = |name: &[u8]| (device, inode, name.to_vec());
-        let mut placed = self.lock();
-        // Two generations bound the memory, however many results a command receives.
-        if self.since.is_some() && placed.written.len() >= GENERATION_RESULTS_MAX {
-            placed.older = std::mem::take(&mut placed.written);
+        let mut state = self.lock();
+        // Rotate the two maps to bound the memory, however many results a command receives.
+        if self.since.is_some() && state.written.len() >= GENERATION_RESULTS_MAX {
+            state.older = std::mem::take(&mut state.written);
         }
-        let mut origin = placed.origins.get(&task).copied().unwrap_or_default();
+        let mut origin = state.origins.get(&task).copied().unwrap_or_default();
         origin.submitted = origin.submitted.into_iter().chain(self.since).min();
-        let (source, own) = (origin.recorded, key(name));
-        let existing = match placed.written.get(&own).or_else(|| placed.older.get(&own)) {
+        let (source, file_key) = (origin.recorded, key(name));
+        let existing = match state.written.get(&file_key).or_else(|| state.older.get(&file_key)) {
             // A repeated download, or equal contents: replacing the file loses nothing.
             Some(other) if other.task == task || other.digest == digest => None,
             Some(other) => Some(ExistingFile::JustPlaced(
@@ -278,27 +284,27 @@ impl ResultPlaces {
                 other.source,
                 other.provenance,
             )),
-            None => placed.examine(dir, name, path, origin, digest),
+            None => state.examine(dir, name, path, origin, digest),
         };
         let mut reason = None;
         match existing.map_or(Verdict::Replace, |file| decide(task, origin, file)) {
-            Verdict::Keep(why) => reason = Some(why),
-            Verdict::MoveAside(outdated) => placed.rename_outdated(dir, name, path, outdated)?,
+            Verdict::Keep(rename_reason) => reason = Some(rename_reason),
+            Verdict::MoveAside(outdated) => state.rename_outdated(dir, name, path, outdated)?,
             Verdict::ReplaceAndName => {
-                let (count, first) = &mut placed.notes.replaced;
-                first.extend((first.len() < REPLACED_NAMES_MAX).then(|| path.to_owned()));
+                let (count, first_paths) = &mut state.notes.replaced;
+                first_paths.extend((first_paths.len() < REPLACED_NAMES_MAX).then(|| path.to_owned()));
                 *count += 1;
             }
             Verdict::Replace => {}
         }
         let mut name = name.to_vec();
-        let wanted = path;
+        let requested_path = path;
         let mut path = path.to_owned();
         if reason.is_some() {
             name = name_with_task_suffix(&name, task);
             path.set_file_name(OsStr::from_bytes(&name));
         }
-        let before = placed.written.insert(
+        let previous = state.written.insert(
             key(&name),
             Written {
                 task,
@@ -307,10 +313,10 @@ impl ResultPlaces {
                 provenance: origin.provenance,
             },
         );
-        if let Some(reason) = reason.filter(|_| before.is_none()) {
-            placed.notes.apart.push(RenamedResult {
+        if let Some(reason) = reason.filter(|_| previous.is_none()) {
+            state.notes.apart.push(RenamedResult {
                 task,
-                wanted: wanted.to_owned(),
+                wanted: requested_path.to_owned(),
                 path: path.clone(),
                 reason,
             });
@@ -319,10 +325,10 @@ impl ResultPlaces {
             reason,
             None | Some(RenameReason::SameName(_) | RenameReason::Interrupted)
         );
-        placed.files.entry(task).or_default().push(PlacedFile {
+        state.files.entry(task).or_default().push(PlacedFile {
             path,
             digest: short_contents(digest),
-            wanted: is_displaced.then(|| wanted.to_owned()),
+            wanted: is_displaced.then(|| requested_path.to_owned()),
         });
         Ok(name)
     }
@@ -334,7 +340,7 @@ impl ResultPlaces {
 }
 
 impl Placed {
-    /// Gives the result of a task another name.
+    /// Renames the outdated result of `task` by appending its task id.
     fn rename_outdated(
         &mut self,
         dir: BorrowedFd<'_>,
@@ -342,12 +348,12 @@ impl Placed {
         path: &Path,
         task: TaskId,
     ) -> io::Result<()> {
-        let apart = name_with_task_suffix(name, task);
-        match rustix::fs::renameat(dir, name, dir, &*apart) {
+        let new_name = name_with_task_suffix(name, task);
+        match rustix::fs::renameat(dir, name, dir, &*new_name) {
             Ok(()) => self.notes.apart.push(RenamedResult {
                 task,
                 wanted: path.to_owned(),
-                path: path.with_file_name(OsStr::from_bytes(&apart)),
+                path: path.with_file_name(OsStr::from_bytes(&new_name)),
                 reason: RenameReason::LaterRun,
             }),
             Err(rustix::io::Errno::NOENT) => {}
@@ -366,22 +372,24 @@ impl Placed {
         origin: TaskOrigin,
         digest: Digest,
     ) -> Option<ExistingFile> {
-        let there = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
+        let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
         let is_changed = origin
             .submitted
-            .is_some_and(|since| change_time(&there) > since);
-        // The usual case is decided without reading the file or old records.
+            .is_some_and(|since| change_time(&stat) > since);
+        // Fast path: an unchanged file is overwritten without reading it, unless a later run
+        // delivered it.
         if !is_changed && !origin.is_interrupted && origin.provenance == Provenance::Here {
-            let own = origin.recorded?;
-            self.deliveries_to(path, own.run)
+            let incoming = origin.recorded?;
+            self.deliveries_to(path, incoming.run)
                 .iter()
-                .find(|delivery| is_later(delivery.source, own))?;
+                .find(|delivery| is_later(delivery.source, incoming))?;
         }
-        let contents = read_digest(dir, name, &there);
+        let contents = read_digest(dir, name, &stat);
         if contents == Some(digest) {
             return None;
         }
-        // A delivery explains the file if the contents are the same, whatever `chmod` or `touch` did.
+        // Match deliveries by contents, so that `chmod` or `touch` does not make a file count as
+        // edited.
         let delivery = self
             .deliveries_to(path, 0)
             .iter()
@@ -402,8 +410,8 @@ impl Placed {
         ))
     }
 
-    /// Returns the deliveries to a path, at least from `first_run` on. If the records cannot be
-    /// read, files are still protected by their times.
+    /// Returns the deliveries to `path` from at least `first_run` on. Ignores unreadable records,
+    /// because files are then still protected by their change times.
     fn deliveries_to(&mut self, path: &Path, first_run: u64) -> &[Delivery] {
         let (Ok(state), Ok(path)) = (dirs::state(), std::path::absolute(path)) else {
             return &[];
@@ -417,8 +425,8 @@ impl Placed {
     }
 }
 
-/// Returns the present time as the file system of `dir` sees it, which may be the clock of a server.
-/// Where no file can be created, it is the time of this host.
+/// Returns the current time on the file system of `dir`, which may be a server's clock. Falls back
+/// to this host's clock if no probe file can be created.
 pub fn file_system_time(dir: &Path) -> FileTime {
     let existing = dir
         .ancestors()
@@ -429,7 +437,7 @@ pub fn file_system_time(dir: &Path) -> FileTime {
         .and_then(|file| Ok(change_time(&rustix::fs::fstat(file)?)))
         .unwrap_or_else(|_| {
             let now_ms = muster_transport::clock::wall_ms();
-            // The end of this millisecond.
+            // Round up to the end of this millisecond.
             (
                 (now_ms / 1_000) as i64,
                 (now_ms % 1_000) as i64 * 1_000_000 + 999_999,
@@ -442,7 +450,7 @@ pub fn is_after(time: FileTime, ms: u64) -> bool {
     time.0 * 1_000 + time.1 / 1_000_000 > ms as i64
 }
 
-/// Moves a file, also to another file system.
+/// Moves a file, copying it if it cannot be renamed, as across file systems.
 fn move_file(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::create_dir_all(to.parent().unwrap_or(to))?;
     std::fs::rename(from, to).or_else(|_| {
@@ -456,20 +464,21 @@ fn name_with_task_suffix(name: &[u8], task: TaskId) -> Vec<u8> {
     [name, format!(".{task}").as_bytes()].concat()
 }
 
-fn change_time(found: &Stat) -> FileTime {
-    // Not the modification time, which programs can set, and which results bring with them.
-    (found.st_ctime, found.st_ctime_nsec as i64)
+fn change_time(stat: &Stat) -> FileTime {
+    // Use `ctime`, because programs can set `mtime` and downloaded results keep their original
+    // `mtime`.
+    (stat.st_ctime, stat.st_ctime_nsec as i64)
 }
 
 /// Returns the digest of `name`, if that is a regular file which can be read.
-fn read_digest(dir: BorrowedFd<'_>, name: &[u8], found: &Stat) -> Option<Digest> {
+fn read_digest(dir: BorrowedFd<'_>, name: &[u8], stat: &Stat) -> Option<Digest> {
     let hash = || -> io::Result<Digest> {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::openat(dir, name, flags, Mode::empty())?);
         let hash = blake3::Hasher::new().update_reader(file)?.finalize();
         Ok(Digest(*hash.as_bytes()))
     };
-    FileType::from_raw_mode(found.st_mode)
+    FileType::from_raw_mode(stat.st_mode)
         .is_file()
         .then(hash)?
         .ok()

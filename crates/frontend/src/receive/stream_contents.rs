@@ -13,11 +13,11 @@ use spool::SpooledStream;
 /// A task's captured standard output or error. Dropping the value removes any backing file.
 #[derive(Debug)]
 pub enum StreamContents {
-    /// Few bytes, in memory.
+    /// A short stream, in memory.
     Memory(Vec<u8>),
-    /// Many bytes, in this file.
+    /// A long stream, in this file.
     File(PathBuf),
-    /// Many bytes, in an unnamed file of this process.
+    /// A long stream, in this process's anonymous spool file.
     Spooled(SpooledStream),
 }
 
@@ -30,15 +30,15 @@ impl Default for StreamContents {
 impl Drop for StreamContents {
     fn drop(&mut self) {
         if let StreamContents::File(path) = self {
-            // A file that stays is removed with its directory.
+            // Ignore errors, because a leftover file is removed with its directory.
             drop(fs::remove_file(path));
         }
     }
 }
 
 impl StreamContents {
-    /// Returns contents that stay readable when the directory of their file is removed. Blocks
-    /// while the file is copied. If that fails, the file itself is kept.
+    /// Copies a `File` stream into the spool, so that it stays readable after its directory is
+    /// removed. Blocks during the copy. On failure, returns the stream unchanged.
     pub(crate) fn into_spooled(self) -> StreamContents {
         let StreamContents::File(path) = &self else {
             return self;
@@ -73,24 +73,24 @@ impl StreamContents {
         }
     }
 
-    /// Reads at most the last `bytes_max` bytes. Returns them, and the length of the whole.
+    /// Returns up to the last `bytes_max` bytes, and the stream's total length.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
     pub fn read_end(&self, bytes_max: u64) -> io::Result<(Vec<u8>, u64)> {
-        let end_of = |all: &[u8]| {
-            let start = all.len().saturating_sub(bytes_max as usize);
-            (all[start..].to_vec(), all.len() as u64)
+        let tail_of = |contents: &[u8]| {
+            let start = contents.len().saturating_sub(bytes_max as usize);
+            (contents[start..].to_vec(), contents.len() as u64)
         };
         match self {
-            StreamContents::Memory(bytes) => Ok(end_of(bytes)),
-            StreamContents::Spooled(stream) => Ok(end_of(&stream.read()?)),
+            StreamContents::Memory(bytes) => Ok(tail_of(bytes)),
+            StreamContents::Spooled(stream) => Ok(tail_of(&stream.read()?)),
             StreamContents::File(path) => {
                 let file = File::open(path)?;
                 let length = file.metadata()?.len();
-                let mut end = vec![0; length.min(bytes_max) as usize];
-                file.read_exact_at(&mut end, length.saturating_sub(bytes_max))?;
-                Ok((end, length))
+                let mut tail = vec![0; length.min(bytes_max) as usize];
+                file.read_exact_at(&mut tail, length.saturating_sub(bytes_max))?;
+                Ok((tail, length))
             }
         }
     }

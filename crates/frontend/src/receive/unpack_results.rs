@@ -27,40 +27,40 @@ pub struct UnpackedFile {
     pub(crate) bytes: u64,
 }
 
-/// What was found in an archive.
+/// The result of unpacking an archive.
 #[derive(Debug, Default)]
 pub(super) struct Unpacked {
     /// The regular files that were written.
     pub files: Vec<UnpackedFile>,
     /// The names of all entries.
     pub entries: Vec<RelPath>,
-    /// The first entry that could not be placed.
+    /// The first entry that could not be written.
     pub failure: Option<(PathBuf, io::Error)>,
 }
 
-/// Unpacks a task's archive `pack`. An entry that cannot be written does not block the other
+/// Unpacks a task's output archive. An entry that cannot be written does not block the other
 /// entries.
 ///
 /// # Errors
 /// Fails if the archive cannot be read.
 pub(super) fn unpack_results(
-    pack: &Path,
+    archive_path: &Path,
     task: TaskId,
     places: &Arc<ResultPlaces>,
     destinations: &Destinations,
     durability: Durability,
 ) -> io::Result<Unpacked> {
-    let mut archive = Archive::new(BufReader::new(File::open(pack)?));
+    let mut archive = Archive::new(BufReader::new(File::open(archive_path)?));
     let mut unpacked = Unpacked::default();
     let mut batch = Vec::new();
     for entry in archive.entries()? {
         let mut entry = entry?;
-        let wanted = RelPath::of_bytes(&entry.path_bytes()).ok();
-        let wanted = wanted.filter(|name| name.levels_up() == 0);
-        let Some((name, (dir, target))) = wanted.and_then(|name| {
+        let entry_name = RelPath::of_bytes(&entry.path_bytes()).ok();
+        let entry_name = entry_name.filter(|name| name.levels_up() == 0);
+        let Some((name, (dir, target))) = entry_name.and_then(|name| {
             unpacked.entries.push(name.clone());
-            let place = destinations.locate(&name, OutputLocation::Master)?;
-            Some((name, place))
+            let destination = destinations.locate(&name, OutputLocation::Master)?;
+            Some((name, destination))
         }) else {
             continue;
         };
@@ -117,7 +117,8 @@ impl Unpacked {
     }
 }
 
-/// Creates a directory or a link, or writes a file and returns it.
+/// Writes one archive entry. For a regular file, returns the temporary file, which still has to be
+/// published.
 fn write_entry(
     entry: &mut Entry<'_, impl Read>,
     dir: &Path,
@@ -152,7 +153,7 @@ fn write_entry(
 
         temp.write(&chunk[..count])?;
     }
-    // The archive as a whole was verified when it arrived.
+    // Skip the digest check, because the whole archive was verified when it was downloaded.
     temp.complete().map(Some)
 }
 
@@ -160,9 +161,9 @@ fn attributes_of(entry: &mut Entry<'_, impl Read>) -> io::Result<FileAttributes>
     let mut modified_ns = i64::try_from(entry.header().mtime()?).unwrap_or(0) * 1_000_000_000;
     for extension in entry.pax_extensions()?.into_iter().flatten().flatten() {
         if extension.key_bytes() == b"mtime"
-            && let Some(precise) = muster_store::archive::parse_time(extension.value_bytes())
+            && let Some(precise_ns) = muster_store::archive::parse_time(extension.value_bytes())
         {
-            modified_ns = precise;
+            modified_ns = precise_ns;
         }
     }
     Ok(FileAttributes {

@@ -1,5 +1,6 @@
-//! The files that recorded runs have delivered: which task each came from, and whether that
-//! succeeded.
+//! Finds the task that produced a local file, using this computer's records of earlier runs.
+//!
+//! A *delivery* is the download of one result file to a local path.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -26,7 +27,8 @@ pub struct ResultSource {
 }
 
 impl ResultSource {
-    /// Whether both have succeeded, and `next` is of a later run or repeats this task.
+    /// Returns whether both tasks succeeded, and `next` belongs to a later run or is a retry of
+    /// this task.
     pub fn is_outdated_by(self, next: ResultSource) -> bool {
         let is_repeated =
             (self.run, self.number) == (next.run, next.number) && self.task < next.task;
@@ -35,8 +37,8 @@ impl ResultSource {
 
     /// Returns whether a file from `next` may overwrite a file from this task.
     ///
-    /// This is allowed if this task was unsuccessful and `next` is its retry or belongs to a later
-    /// run, or if `next` is the same task after a restore.
+    /// This is allowed if this task failed and `next` is its retry or belongs to a later run, or if
+    /// `next` is the same task, run again by a restored master.
     pub fn may_be_overwritten_by(self, next: ResultSource) -> bool {
         if (self.run, self.number) != (next.run, next.number) {
             return !self.has_succeeded && self.run < next.run;
@@ -53,20 +55,21 @@ pub struct Delivery {
     pub digest: u64,
     /// The delivery time in milliseconds since 1970.
     pub at_ms: u64,
-    /// All files of an unsuccessful task, each with its digest.
+    /// If the task failed, all files that it delivered, with their digests. Otherwise empty.
     pub together: Arc<[(PathBuf, u64)]>,
 }
 
-/// The deliveries of some runs.
+/// The deliveries of a set of runs.
 #[derive(Debug, Default)]
 pub struct Deliveries {
-    /// By absolute path, the oldest run first.
+    /// The deliveries to each absolute path, oldest run first.
     files: BTreeMap<PathBuf, Vec<Delivery>>,
-    /// The last run in which a task has succeeded, by the run's directory and the task's identity.
+    /// The last run in which each task succeeded, keyed by the run's directory and the task's
+    /// identity digest.
     successes: HashMap<String, HashMap<u64, u64>>,
 }
 
-/// Finds the deliveries to any path, and reads each record at most once, when it is needed.
+/// Looks up deliveries to any path, reading each record lazily and at most once.
 #[derive(Debug)]
 pub(crate) struct DeliveryFinder {
     index: RunIndex,
@@ -87,7 +90,8 @@ impl DeliveryFinder {
         }
     }
 
-    /// Returns deliveries that include everything that reached `directory` from `first_run` on.
+    /// Loads the runs from `first_run` on that may have written to `directory`, and returns all
+    /// deliveries loaded so far.
     pub fn read(&mut self, directory: &Path, first_run: u64) -> Result<&Deliveries, FileError> {
         self.unread
             .extend(self.index.runs_reaching(directory, &mut self.searched));
@@ -108,11 +112,11 @@ impl Deliveries {
     /// # Errors
     /// Fails if a record cannot be read.
     pub fn of_directory(state: &Path, directory: &Path) -> Result<Deliveries, FileError> {
-        let mut found = Deliveries::default();
+        let mut deliveries = Deliveries::default();
         for record in RunIndex::open(state).records_in(&super::run_record::text_of(directory)) {
-            found.add_record(record?)?;
+            deliveries.add_record(record?)?;
         }
-        Ok(found)
+        Ok(deliveries)
     }
 
     fn add_record(&mut self, mut record: RunRecord) -> Result<(), FileError> {
@@ -137,31 +141,31 @@ impl Deliveries {
             .iter()
             .map(|(path, digest)| (start.locate(path), *digest));
         let files = Vec::from_iter(files);
-        let together: Arc<[_]> = if source.has_succeeded {
+        let sibling_files: Arc<[_]> = if source.has_succeeded {
             let successes = self.successes.entry(start.directory.clone());
-            let last = successes.or_default().entry(task.identity).or_default();
-            *last = run.max(*last);
+            let last_run = successes.or_default().entry(task.identity).or_default();
+            *last_run = run.max(*last_run);
             Arc::default()
         } else {
             files.as_slice().into()
         };
         for (path, digest) in files {
-            let together = Arc::clone(&together);
-            let known = self.files.entry(path).or_default();
-            let position = known.partition_point(|earlier| earlier.source.run <= run);
-            known.insert(
+            let sibling_files = Arc::clone(&sibling_files);
+            let path_deliveries = self.files.entry(path).or_default();
+            let position = path_deliveries.partition_point(|earlier| earlier.source.run <= run);
+            path_deliveries.insert(
                 position,
                 Delivery {
                     source,
                     digest,
-                    together,
+                    together: sibling_files,
                     at_ms: task.delivered_ms,
                 },
             );
         }
     }
 
-    /// Returns what was delivered to an absolute path, the oldest run first.
+    /// Returns the deliveries to an absolute path, oldest run first.
     pub fn to(&self, path: &Path) -> &[Delivery] {
         self.files.get(path).map_or(&[], Vec::as_slice)
     }

@@ -1,4 +1,5 @@
-//! The user's directories, by the XDG rules.
+//! Locates the user's key, state and scratch directories, following the XDG base directory
+//! specification.
 
 use std::path::PathBuf;
 use std::{env, fs};
@@ -8,8 +9,8 @@ use muster_store::{DiskHashCache, FileError};
 
 pub use muster_store::create_private;
 
-/// Returns the key directory: that of the selected site, or `MUSTER_KEYS`, or
-/// `muster` in the configuration directory.
+/// Returns the key directory: the selected site's, or else `MUSTER_KEYS`, or else
+/// `$XDG_CONFIG_HOME/muster`.
 ///
 /// # Errors
 /// Fails if there is no home directory.
@@ -23,7 +24,7 @@ pub fn keys() -> Result<PathBuf, NoHome> {
     }
 }
 
-/// Returns the directory of the keys without `MUSTER_KEYS`.
+/// Returns the default key directory, ignoring `MUSTER_KEYS`.
 ///
 /// # Errors
 /// Fails if there is no home directory.
@@ -31,7 +32,7 @@ pub fn default_keys() -> Result<PathBuf, NoHome> {
     Ok(base("XDG_CONFIG_HOME", ".config")?.join("muster"))
 }
 
-/// Returns the directory for state that outlives a command: `MUSTER_STATE`, or `muster` in the state directory.
+/// Returns the directory for persistent state: `MUSTER_STATE`, or else `$XDG_STATE_HOME/muster`.
 ///
 /// # Errors
 /// Fails if there is no home directory.
@@ -42,7 +43,7 @@ pub fn state() -> Result<PathBuf, NoHome> {
     }
 }
 
-/// Returns the state directory without `MUSTER_STATE`.
+/// Returns the default state directory, ignoring `MUSTER_STATE`.
 ///
 /// # Errors
 /// Fails if there is no home directory.
@@ -50,12 +51,12 @@ pub fn default_state() -> Result<PathBuf, NoHome> {
     Ok(base("XDG_STATE_HOME", ".local/state")?.join("muster"))
 }
 
-/// Returns the directory that `MUSTER_SCRATCH` names.
+/// Returns `MUSTER_SCRATCH` as an absolute path, if it is set.
 pub fn named_scratch() -> Option<PathBuf> {
     std::path::absolute(directory("MUSTER_SCRATCH")?).ok()
 }
 
-/// Returns this user's directory below a scratch directory, which other users and programs share.
+/// Returns this user's subdirectory of the shared scratch directory `base`.
 pub fn own_below(base: &std::path::Path) -> PathBuf {
     base.join(format!("muster-{}", rustix::process::geteuid().as_raw()))
 }
@@ -68,13 +69,13 @@ pub fn scratch() -> Result<Option<PathBuf>, FileError> {
     let Some(dir) = named_scratch().map(|base| own_below(&base)) else {
         return Ok(None);
     };
-    let explain = |error: std::io::Error| {
+    let add_context = |error: std::io::Error| {
         std::io::Error::new(
             error.kind(),
             format!("{error}; this directory comes from MUSTER_SCRATCH"),
         )
     };
-    muster_store::claim_private(&dir).map_err(|error| FileError::new(&dir, explain(error)))?;
+    muster_store::claim_private(&dir).map_err(|error| FileError::new(&dir, add_context(error)))?;
     Ok(Some(dir))
 }
 
@@ -86,7 +87,8 @@ pub fn data() -> Result<PathBuf, CommandError> {
     Ok(scratch()?.map_or_else(state, Ok)?)
 }
 
-/// Lists the directories of running and killed commands, begun with `MUSTER_SCRATCH` or without.
+/// Lists the temporary directories of running and killed commands, in both the state and the
+/// scratch directory.
 pub fn command_dirs() -> impl Iterator<Item = PathBuf> {
     let bases = state().into_iter().chain(scratch().ok().flatten());
     bases
@@ -99,25 +101,25 @@ pub fn command_dirs() -> impl Iterator<Item = PathBuf> {
         .map(|entry| entry.path())
 }
 
-/// Opens the cache of digests of large files. Without a state directory, nothing is cached.
+/// Opens the on-disk hash cache for large files. Without a state directory, nothing is cached.
 pub fn digests() -> DiskHashCache {
-    let remembered = || {
+    let open_cache = || {
         let state = state().ok()?;
         create_private(&state).ok()?;
         Some(DiskHashCache::open(state.join("digests")))
     };
-    remembered().unwrap_or_default()
+    open_cache().unwrap_or_default()
 }
 
-/// Removes the cache of digests: a file did not match its cached digest.
+/// Deletes the hash cache. Called when a file did not match its cached digest.
 pub fn forget_digests() {
     if let Ok(state) = state() {
-        // The cache may not exist.
+        // Ignore errors, because the cache may not exist.
         let _removed = fs::remove_file(state.join("digests"));
     }
 }
 
-/// The environment names no home directory.
+/// `HOME` is not set.
 #[derive(Debug, thiserror::Error)]
 #[error("there is no home directory: set HOME, or MUSTER_KEYS and MUSTER_STATE")]
 pub struct NoHome;
@@ -128,7 +130,8 @@ impl Diagnostic for NoHome {
     }
 }
 
-/// Returns a base directory of XDG, which ignores relative paths.
+/// Returns the XDG directory in `variable`, or `below_home` in the home directory. Relative values
+/// are ignored, as the specification requires.
 fn base(variable: &str, below_home: &str) -> Result<PathBuf, NoHome> {
     if let Some(base) = directory(variable).filter(|base| base.is_absolute()) {
         return Ok(base);

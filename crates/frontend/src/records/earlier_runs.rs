@@ -1,4 +1,8 @@
-//! The history of each task in one directory's recorded runs, and the files that the runs wrote.
+//! Replays the records of one directory's earlier runs, to get each task's history and the files
+//! that the runs wrote. A resume uses this to decide which tasks to run again.
+//!
+//! Tasks are matched across runs by their *identity*, a digest of the command and its file names. A
+//! *fingerprint* is a digest that shows whether a file has changed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -14,18 +18,19 @@ use crate::FileError;
 use crate::describe::ensemble::short_digest;
 use crate::receive::result_places::FileTime;
 
-/// The history of the tasks of one directory.
+/// The history of all tasks run from one directory.
 #[derive(Debug, Default)]
 pub struct EarlierRuns {
     /// The runs, oldest first.
     pub runs: Vec<EarlierRun>,
     /// The tasks, by their identities.
     pub tasks: BTreeMap<u64, TaskHistory>,
-    /// The directories that were inputs.
+    /// The listings of the input directories.
     pub directories: Directories,
-    /// The numbers that tasks have had in their runs.
+    /// All task numbers that occur in the runs.
     pub numbers: HashSet<u64>,
-    /// Whether the last task with a command line has succeeded, by the digest of that line.
+    /// Whether the latest task with each command line succeeded, keyed by the command line's
+    /// digest.
     commands: HashMap<u64, bool>,
     writes: HashMap<String, Vec<Write>>,
 }
@@ -41,9 +46,10 @@ pub struct EarlierRun {
     pub is_running: bool,
     /// When the run's last task ended, in milliseconds since 1970.
     pub ended_ms: u64,
-    /// The changes of the directory during the first submit and during each retry.
+    /// The changes to the directory during the first submit (`None`) and during each retry.
     pub changes: BTreeMap<Option<FileTime>, DirectoryChanges>,
-    /// The submit and the retries whose directories still have to be scanned, with their last ends.
+    /// The submits and retries after which the directory has not been scanned for changes yet, each
+    /// with the time at which its last task ended.
     pub unscanned: BTreeMap<Option<FileTime>, u64>,
     /// The files that all tasks share, keyed by the time at which a retry read them; `None` for the
     /// first submit.
@@ -52,7 +58,7 @@ pub struct EarlierRun {
     pub undeclared: Vec<String>,
 }
 
-/// What has happened to the tasks of one identity. Runs are indices into [`EarlierRuns::runs`].
+/// The history of one task across runs. Runs are given as indices into [`EarlierRuns::runs`].
 #[derive(Debug, Default)]
 pub struct TaskHistory {
     /// The last outcome that is still valid, and the submit that produced it.
@@ -61,11 +67,12 @@ pub struct TaskHistory {
     pub open: Option<Submitted>,
     /// The last submit, regardless of its outcome.
     pub last: Option<Submitted>,
-    /// A later run that was going to run the task.
+    /// A later run that planned to run the task but did not finish it.
     pub wanted_by: Option<usize>,
     /// The runs that submitted the task.
     pub runs: Vec<usize>,
-    /// The first submit since the last end. Files that were not there then come from the task.
+    /// The first submit since the last outcome. Files that did not exist at that time were created
+    /// by the task.
     first_open: Option<Submitted>,
 }
 
@@ -87,19 +94,19 @@ pub struct Write {
     pub identity: Option<u64>,
     /// The task's id at the master, and the id of the original task if this one is a retry.
     pub tasks: [TaskId; 2],
-    /// The fingerprint afterwards.
+    /// The file's fingerprint after the change.
     pub fingerprint: u64,
     /// How the file relates to the task's inputs.
     pub touch: Touch,
 }
 
-/// The state of reading one record.
+/// Temporary state while one record is replayed.
 #[derive(Default)]
 struct Reading {
     planned: HashMap<(u64, Option<FileTime>), Arc<PlannedTask>>,
     /// The identities of the tasks, in the order of their submits.
     order: Vec<u64>,
-    /// The first task that has ended under each number.
+    /// The id of the first task that ended under each task number.
     first_ends: HashMap<u64, TaskId>,
     /// The shared files of an earlier run of the same command that was killed.
     before_kill: Option<InputsByPath>,
@@ -151,11 +158,12 @@ impl EarlierRuns {
             undeclared: Vec::new(),
             start,
         });
-        let mut reading = Reading::default();
-        record.read_entries(&mut |entry| self.add_entry(run, entry, &mut reading))?;
-        // A killed command could not record which tasks its own workers had started.
+        let mut replay = Reading::default();
+        record.read_entries(&mut |entry| self.add_entry(run, entry, &mut replay))?;
+        // A killed command could not record which tasks its local workers had started. Assume that
+        // the first unfinished tasks had, one per slot, and invalidate their earlier outcomes.
         let is_open = |identity: &&u64| self.tasks[*identity].open.is_some();
-        let started = reading
+        let started = replay
             .order
             .iter()
             .filter(is_open)
@@ -166,7 +174,7 @@ impl EarlierRuns {
         Ok(())
     }
 
-    fn add_entry(&mut self, run: usize, entry: RunEntry, reading: &mut Reading) {
+    fn add_entry(&mut self, run: usize, entry: RunEntry, replay: &mut Reading) {
         match entry {
             RunEntry::Open(identities) => identities
                 .into_iter()
@@ -179,16 +187,16 @@ impl EarlierRuns {
                     self.tasks.entry(planned.identity).or_default(),
                     Arc::new(planned),
                 );
-                reading.order.push(planned.identity);
-                reading
+                replay.order.push(planned.identity);
+                replay
                     .planned
                     .insert((planned.number, planned.read_at), Arc::clone(&planned));
-                if let Some(killed) = task
+                if let Some(killed_submit) = task
                     .first_open
                     .as_ref()
-                    .filter(|_| reading.before_kill.is_none())
+                    .filter(|_| replay.before_kill.is_none())
                 {
-                    reading.before_kill = self.runs[killed.run]
+                    replay.before_kill = self.runs[killed_submit.run]
                         .shared
                         .get(&None)
                         .map(InputsByPath::of);
@@ -216,10 +224,10 @@ impl EarlierRuns {
                 self.runs[run].changes.insert(changes.read_at, changes);
             }
             RunEntry::Touched(mut files) => {
-                self.mark_leftovers(&mut files, reading.before_kill.as_ref());
+                self.mark_leftovers(&mut files, replay.before_kill.as_ref());
                 self.add_writes(run, None, [TaskId(0); 2], &files);
             }
-            RunEntry::Task(end) => self.add_end(run, end, reading),
+            RunEntry::Task(end) => self.add_end(run, end, replay),
             RunEntry::Undeclared(paths) => self.runs[run].undeclared.extend(paths),
             RunEntry::Exit(_) => {}
         }
@@ -228,12 +236,13 @@ impl EarlierRuns {
     fn want(&mut self, run: usize, identity: u64) {
         let task = self.tasks.entry(identity).or_default();
         task.wanted_by = Some(run);
-        // Earlier releases have not recorded whether the repeat has started.
+        // Invalidate the earlier outcome if the record is from an older release, which did not
+        // record whether the task had started again.
         task.end.take_if(|_| !self.runs[run].start.has_fingerprints);
     }
 
-    fn add_end(&mut self, run: usize, mut end: TaskEntry, reading: &mut Reading) {
-        let planned = reading
+    fn add_end(&mut self, run: usize, mut end: TaskEntry, replay: &mut Reading) {
+        let planned = replay
             .planned
             .get(&(end.number, end.read_at))
             .cloned()
@@ -243,17 +252,18 @@ impl EarlierRuns {
             .get_mut(&planned.identity)
             .filter(|_| planned.identity != end.identity)
         {
-            // The result has gone to another directory.
+            // The identity changed because the result went to another directory, so the planned
+            // task is no longer open.
             task.open = None;
         }
         let task = self.tasks.entry(end.identity).or_default();
-        let killed = task
+        let killed_submit = task
             .first_open
             .take()
             .filter(|first| first.run != run && self.runs[run].start.is_in_place);
-        let before = killed.and_then(|killed| {
-            let mut files = killed.planned.files.clone()?;
-            let shared = self.runs[killed.run]
+        let inputs_before_kill = killed_submit.and_then(|killed_submit| {
+            let mut files = killed_submit.planned.files.clone()?;
+            let shared = self.runs[killed_submit.run]
                 .shared
                 .get(&None)
                 .filter(|_| self.runs[run].start.is_single);
@@ -262,15 +272,15 @@ impl EarlierRuns {
                 .extend(shared.iter().flat_map(|shared| shared.inputs.clone()));
             Some(InputsByPath::of(&files))
         });
-        if let Some((placed, _)) = task
+        if let Some((first_delivery, _)) = task
             .end
             .take()
             .filter(|(first, submitted)| first.kept.is_some() && submitted.run == run)
         {
-            end.touched.extend(placed.touched);
+            end.touched.extend(first_delivery.touched);
         }
-        self.mark_leftovers(&mut end.touched, before.as_ref());
-        let first = *reading.first_ends.entry(end.number).or_insert(end.task);
+        self.mark_leftovers(&mut end.touched, inputs_before_kill.as_ref());
+        let first = *replay.first_ends.entry(end.number).or_insert(end.task);
         self.add_writes(run, Some(end.identity), [end.task, first], &end.touched);
         self.runs[run].ended_ms = self.runs[run].ended_ms.max(end.ended_ms);
         self.runs[run].expect_scan(end.read_at);
@@ -288,10 +298,11 @@ impl EarlierRuns {
         task.end = (!end.is_cancelled).then_some((end, Submitted { run, planned }));
     }
 
-    /// Marks files as results if they did not exist `before` an attempt that was killed.
-    fn mark_leftovers(&self, files: &mut [TouchedFile], before: Option<&InputsByPath>) {
+    /// Marks files as results if they are missing from `inputs_before_kill`, the inputs of an attempt that was
+    /// killed.
+    fn mark_leftovers(&self, files: &mut [TouchedFile], inputs_before_kill: Option<&InputsByPath>) {
         for file in files {
-            if before.is_some_and(|before| before.find(&self.directories, &file.path).is_none()) {
+            if inputs_before_kill.is_some_and(|inputs_before_kill| inputs_before_kill.find(&self.directories, &file.path).is_none()) {
                 file.touch = Touch::Written;
             }
         }
@@ -311,7 +322,8 @@ impl EarlierRuns {
         } in files.iter().cloned()
         {
             let writes = self.writes.entry(path).or_default();
-            // A log file changes with every task. Its first and last changes in a run are enough.
+            // Keep only the first few changes and the last one per run, because a log file changes
+            // with every task.
             if writes.len() > WRITES_PER_RUN_MAX
                 && writes[writes.len() - WRITES_PER_RUN_MAX].run == run
             {
@@ -327,12 +339,13 @@ impl EarlierRuns {
         }
     }
 
-    /// Returns the changes of the file at a path, the oldest run first.
+    /// Returns the changes to the file at `path`, oldest run first.
     pub fn writes_to(&self, path: &str) -> &[Write] {
         self.writes.get(path).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns whether the last ended task with this command line has succeeded, whatever its identity.
+    /// Returns whether the latest finished task with this command line succeeded, regardless of its
+    /// identity.
     pub fn has_succeeded(&self, command: &str) -> Option<bool> {
         self.commands.get(&short_digest(&command)).copied()
     }
@@ -346,5 +359,5 @@ impl EarlierRuns {
     }
 }
 
-/// The most changes of one file that are kept per run.
+/// Maximum number of changes to one file that are kept per run.
 const WRITES_PER_RUN_MAX: usize = 8;

@@ -1,5 +1,5 @@
-//! Warns when a later step reads outputs of failed or unfinished tasks. Such a file is either
-//! incomplete, or left over from an earlier run.
+//! Warns when a run reads outputs of failed or unfinished tasks of earlier runs. These files are
+//! either incomplete or outdated.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -17,77 +17,80 @@ use crate::receive::result_places::is_after;
 struct DoubtfulFile {
     name: String,
     run: u64,
-    /// A file that was written after this time comes from another task or from the user.
+    /// The cutoff time. If the file was written after it, another task or the user has replaced it.
     until_ms: u64,
 }
 
-/// Returns a warning if the run that begins with `start` reads outputs of failed or unfinished
-/// tasks.
+/// Returns a warning if the run described by `start` reads outputs of failed or unfinished tasks.
 pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<String> {
-    // Predecessors pass their own files.
+    // Skip runs with dependencies, which get their files directly from the tasks they depend on.
     if !ensemble.predecessors().is_empty() {
         return None;
     }
-    // Unreadable records are reported later, when the command writes its own record.
-    let mut doubtful = read(&super::dirs::state().ok()?, start).ok()?;
-    doubtful.retain(|_, file| !ensemble.may_return(&file.name));
-    if doubtful.is_empty() {
+    // Ignore unreadable records here. They are reported later, when the command writes its own
+    // record.
+    let mut suspects = read(&super::dirs::state().ok()?, start).ok()?;
+    suspects.retain(|_, file| !ensemble.may_return(&file.name));
+    if suspects.is_empty() {
         return None;
     }
     let overwritten = ensemble.redirected_paths();
-    doubtful.retain(|_, file| !overwritten.contains(&file.name));
-    let mut used = BTreeMap::new();
+    suspects.retain(|_, file| !overwritten.contains(&file.name));
+    let mut suspect_inputs = BTreeMap::new();
     for input in TaskVersions::new(start).input_paths(ensemble) {
         let input = start.locate(&input);
-        used.extend(
-            doubtful
+        suspect_inputs.extend(
+            suspects
                 .range(input.clone()..)
                 .take_while(|(path, _)| path.starts_with(&input)),
         );
     }
-    used.retain(|path, file| {
-        path.metadata().is_ok_and(|found| {
-            found.is_file() && !is_after((found.ctime(), found.ctime_nsec()), file.until_ms)
+    suspect_inputs.retain(|path, file| {
+        path.metadata().is_ok_and(|metadata| {
+            metadata.is_file() && !is_after((metadata.ctime(), metadata.ctime_nsec()), file.until_ms)
         })
     });
-    let DoubtfulFile { name, run, .. } = used.values().next()?;
+    let DoubtfulFile { name, run, .. } = suspect_inputs.values().next()?;
     Some(format!(
         "failed or unfinished tasks should have written {} of this command, such as {name:?} \
          (muster runs {run}); these files may be incomplete or outdated",
-        counted(used.len(), "input")
+        counted(suspect_inputs.len(), "input")
     ))
 }
 
-/// Returns the doubtful files of the latest runs in the same directory, by their absolute paths.
+/// Returns the suspect outputs of the latest runs in the same directory, keyed by absolute path.
 fn read(state: &Path, start: &RunStart) -> Result<BTreeMap<PathBuf, DoubtfulFile>, FileError> {
-    let (mut doubtful, mut resumed_commands) = (BTreeMap::new(), HashSet::new());
+    let (mut suspects, mut resumed_commands) = (BTreeMap::new(), HashSet::new());
     for record in RunIndex::open(state)
         .records_in(&start.directory)
         .rev()
         .take(RUNS_MAX)
     {
         let mut record = record?;
-        // An input directory may contain the outputs of later steps, but this step does not read them.
-        let is_own = record.start.command == start.command
+        // Skip runs that depend on this command: an input directory may contain their outputs, but
+        // this command does not read them. Also skip this command's own earlier runs if it writes
+        // to the whole directory.
+        let is_own_earlier_run = record.start.command == start.command
             && (start.is_in_place
                 || start
                     .description
                     .as_ref()
                     .is_some_and(|submit| submit.returns_whole_directory));
-        if !is_own && !record.start.depends_on(start) && !record.has_succeeded() {
+        if !is_own_earlier_run && !record.start.depends_on(start) && !record.has_succeeded() {
             let (mut files, unfinished) = read_run(&mut record)?;
-            // A later resume has either repeated the unfinished tasks, or found them up to date.
-            if !resumed_commands.contains(&record.start.command) && doubtful.len() < UNFINISHED_MAX
+            // Ignore unfinished tasks if the command was resumed later, because the resume either
+            // ran them or found them up to date.
+            if !resumed_commands.contains(&record.start.command) && suspects.len() < UNFINISHED_MAX
             {
                 files.extend(unfinished);
             }
             for file in files {
                 let path = record.start.locate(&file.name);
-                if doubtful
+                if suspects
                     .get(&path)
-                    .is_none_or(|known: &DoubtfulFile| known.until_ms < file.until_ms)
+                    .is_none_or(|existing: &DoubtfulFile| existing.until_ms < file.until_ms)
                 {
-                    doubtful.insert(path, file);
+                    suspects.insert(path, file);
                 }
             }
         }
@@ -95,33 +98,34 @@ fn read(state: &Path, start: &RunStart) -> Result<BTreeMap<PathBuf, DoubtfulFile
             resumed_commands.insert(record.start.command);
         }
     }
-    Ok(doubtful)
+    Ok(suspects)
 }
 
 /// Returns the outputs of a run's failed tasks, and the outputs of its tasks that have no result.
 fn read_run(record: &mut RunRecord) -> Result<(Vec<DoubtfulFile>, Vec<DoubtfulFile>), FileError> {
     let (run, is_in_place) = (record.number, record.start.is_in_place);
-    let at = |until_ms| {
+    let with_cutoff = |until_ms| {
         move |name| DoubtfulFile {
             name,
             run,
             until_ms,
         }
     };
-    let (mut failed, mut declared) = (Vec::new(), HashMap::new());
+    let (mut failed, mut declared_outputs) = (Vec::new(), HashMap::new());
     record.read_entries(&mut |entry| {
         if let RunEntry::Planned(planned) = entry {
-            let place = Path::new(&planned.place);
+            let output_dir = Path::new(&planned.place);
             let names = planned
                 .outputs
                 .iter()
-                .map(|name| place.join(name).display().to_string());
-            declared.insert(planned.number, Vec::from_iter(names));
+                .map(|name| output_dir.join(name).display().to_string());
+            declared_outputs.insert(planned.number, Vec::from_iter(names));
         } else if let RunEntry::Task(task) = entry {
-            let outputs = declared.remove(&task.number).unwrap_or_default();
+            let outputs = declared_outputs.remove(&task.number).unwrap_or_default();
             if task.failure.is_some() {
                 let returned = task.delivered.into_iter().take(task.delivered_bytes.len());
-                // A file such as `result.t7` was saved beside an older result, which later steps read.
+                // For a renamed result such as `result.t7`, flag the older file `result`, which is
+                // what later commands read.
                 let suffix = format!(".{}", task.task);
                 let names = returned
                     .map(|(name, _)| name.strip_suffix(&suffix).unwrap_or(&name).to_owned());
@@ -134,17 +138,18 @@ fn read_run(record: &mut RunRecord) -> Result<(Vec<DoubtfulFile>, Vec<DoubtfulFi
                     names
                         .chain(partial)
                         .chain(outputs)
-                        .map(at(task.delivered_ms)),
+                        .map(with_cutoff(task.delivered_ms)),
                 );
             }
         }
     })?;
     let started_ms = record.start.by_file_clock(record.start.started_ms);
-    let unfinished = declared.into_values().flatten().map(at(started_ms));
+    let unfinished = declared_outputs.into_values().flatten().map(with_cutoff(started_ms));
     Ok((failed, unfinished.collect()))
 }
 
-/// The latest runs that are searched. It bounds the delay of each command's start.
+/// Maximum number of recent runs to search, which bounds the delay at the start of each command.
 const RUNS_MAX: usize = 100;
-/// With this many files, the unfinished tasks of older runs are ignored. It bounds the memory.
+/// Once this many files are collected, unfinished tasks of older runs are ignored, to bound the
+/// memory.
 const UNFINISHED_MAX: usize = 100_000;

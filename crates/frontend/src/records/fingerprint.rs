@@ -1,4 +1,5 @@
-//! The one rule that tells whether a file has changed, for inputs and outputs in every mode.
+//! File fingerprints: 64-bit digests that show whether an input or output has changed since an
+//! earlier run. All change detection uses this one rule.
 //!
 //! A file of up to 1 MiB is compared by its contents. A larger file is compared by its size and
 //! modification time, so that no command has to read terabytes. Symbolic links are followed, and
@@ -24,7 +25,7 @@ pub const MISSING: u64 = 1;
 
 /// The fingerprints of the files below a directory, by their relative paths.
 pub type Listing = BTreeMap<String, u64>;
-/// The stamps and digests of files, by their paths as a record has them.
+/// The metadata stamp and digest of files, keyed by their recorded paths.
 pub(crate) type HashedFiles = HashMap<std::path::PathBuf, (Stamp, Digest)>;
 
 /// Listings, by the fingerprints of their directories.
@@ -46,7 +47,7 @@ pub struct FileSet {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct InputState {
-    /// The path in the form that records use.
+    /// The path as stored in run records.
     pub path: String,
     pub fingerprint: u64,
     /// Whether tasks use the original file, and so can modify it.
@@ -57,10 +58,10 @@ pub struct InputState {
     pub is_declared: bool,
 }
 
-/// A file that was returned by a task, or written while a task in place ran.
+/// A file that a task returned, or that was written while an `--in-place` task ran.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TouchedFile {
-    /// The path in the form that records use.
+    /// The path as stored in run records.
     pub path: String,
     /// The fingerprint after the task ran.
     pub fingerprint: u64,
@@ -81,12 +82,13 @@ pub enum Touch {
 
 /// Returns the fingerprint of the file at `path`. A directory is [`UNCOMPARED`].
 pub fn of_path(path: &Path) -> u64 {
-    fs::metadata(path).map_or(MISSING, |found| of_file(path, &found, None))
+    fs::metadata(path).map_or(MISSING, |metadata| of_file(path, &metadata, None))
 }
 
-/// Returns the fingerprint of a file. It is not read if the digest of its `contents` is known.
-pub fn of_file(path: &Path, found: &Metadata, contents: Option<u64>) -> u64 {
-    if !found.is_file() {
+/// Returns the fingerprint of a file. Pass the content digest in `contents`, if known, to avoid
+/// reading the file.
+pub fn of_file(path: &Path, metadata: &Metadata, contents: Option<u64>) -> u64 {
+    if !metadata.is_file() {
         return UNCOMPARED;
     }
     let read = || {
@@ -94,19 +96,20 @@ pub fn of_file(path: &Path, found: &Metadata, contents: Option<u64>) -> u64 {
             *blake3::hash(&fs::read(path).ok()?).as_bytes(),
         )))
     };
-    let contents = (found.len() <= CONTENTS_BYTES_MAX).then(|| contents.or_else(read));
+    let contents = (metadata.len() <= CONTENTS_BYTES_MAX).then(|| contents.or_else(read));
     contents
         .flatten()
-        .unwrap_or_else(|| short_digest(&(found.len(), found.mtime(), found.mtime_nsec())))
+        .unwrap_or_else(|| short_digest(&(metadata.len(), metadata.mtime(), metadata.mtime_nsec())))
 }
 
-/// Returns the stamp and digest of a file that is compared by its contents, unless it changes meanwhile.
+/// Hashes a file that is small enough to be compared by its contents. Returns `None` for other
+/// files, or if the size changes while it is read.
 pub(crate) fn hash_small(path: &Path) -> Option<(Stamp, Digest)> {
-    let found = fs::metadata(path)
+    let metadata = fs::metadata(path)
         .ok()
-        .filter(|found| found.is_file() && found.len() <= CONTENTS_BYTES_MAX)?;
+        .filter(|metadata| metadata.is_file() && metadata.len() <= CONTENTS_BYTES_MAX)?;
     let (digest, bytes) = hash_open_file(fs::File::open(path).ok()?).ok()?;
-    (bytes == found.len()).then(|| (Stamp::of(&found), digest))
+    (bytes == metadata.len()).then(|| (Stamp::of(&metadata), digest))
 }
 
 /// The files below a directory.
@@ -114,7 +117,7 @@ pub(crate) fn hash_small(path: &Path) -> Option<(Stamp, Digest)> {
 pub struct FilesBelow {
     /// The relative path and metadata of each file.
     pub files: Vec<(String, Metadata)>,
-    /// Whether the directory has more entries than the limit.
+    /// Whether the listing was truncated at the entry limit.
     pub is_cut: bool,
 }
 
@@ -125,14 +128,14 @@ pub fn files_below(
     entries_max: usize,
     is_excluded: &dyn Fn(&str) -> bool,
 ) -> FilesBelow {
-    let (mut below, mut count) = (FilesBelow::default(), 0);
-    let mut open = std::collections::VecDeque::from([(directory.to_owned(), String::new())]);
-    while let Some((directory, prefix)) = open.pop_front() {
+    let (mut listing, mut count) = (FilesBelow::default(), 0);
+    let mut pending = std::collections::VecDeque::from([(directory.to_owned(), String::new())]);
+    while let Some((directory, prefix)) = pending.pop_front() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             count += 1;
             if count > entries_max {
-                below.is_cut = true;
-                return below;
+                listing.is_cut = true;
+                return listing;
             }
             let name = entry.file_name();
             let path = format!("{prefix}{}", os_text::encode(name.as_encoded_bytes()));
@@ -140,15 +143,15 @@ pub fn files_below(
                 continue;
             }
             if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                below
+                listing
                     .files
-                    .extend(fs::metadata(entry.path()).map(|found| (path, found)));
+                    .extend(fs::metadata(entry.path()).map(|metadata| (path, metadata)));
             } else if !name.to_str().is_some_and(is_tool_directory) {
-                open.push_back((entry.path(), path + "/"));
+                pending.push_back((entry.path(), path + "/"));
             }
         }
     }
-    below
+    listing
 }
 
 /// Joins a directory and a path below it. An empty `directory` means the run's directory.
@@ -165,7 +168,6 @@ pub fn join(directory: &str, rest: &str) -> String {
 pub struct InputsByPath(HashMap<String, u64>);
 
 impl InputsByPath {
-    /// Indexes the inputs of a set.
     pub fn of(files: &FileSet) -> InputsByPath {
         InputsByPath(
             files
@@ -176,21 +178,22 @@ impl InputsByPath {
         )
     }
 
-    /// Returns the fingerprint of a file that is an input, or lies in an input directory.
+    /// Returns the fingerprint of a file that is an input or is inside an input directory.
     pub fn find(&self, directories: &Directories, path: &str) -> Option<u64> {
         let splits = path
             .match_indices('/')
-            .map(|(at, _)| (&path[..at], &path[at + 1..]));
-        let below =
+            .map(|(offset, _)| (&path[..offset], &path[offset + 1..]));
+        let find_in_directory =
             |(directory, rest): (&str, &str)| directories.get(self.0.get(directory)?)?.get(rest);
         self.0
             .get(path)
-            .or_else(|| splits.chain([("", path)]).find_map(below))
+            .or_else(|| splits.chain([("", path)]).find_map(find_in_directory))
             .copied()
     }
 }
 
 /// The largest file that is compared by its contents.
 pub const CONTENTS_BYTES_MAX: u64 = 1 << 20;
-/// The entries up to which a directory is compared, if it is only named and is not sent.
+/// Maximum number of entries for fingerprinting a directory that a command mentions but does not
+/// upload.
 pub const NAMED_ENTRIES_MAX: usize = 20_000;

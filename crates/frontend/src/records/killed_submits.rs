@@ -1,4 +1,4 @@
-//! Completes the index for commands that were killed while they were submitting.
+//! Repairs the local index of submitted tasks after a command was killed while submitting.
 //!
 //! The master may have accepted tasks whose numbers the command never recorded. Without those
 //! numbers, a resume would start the tasks a second time, and a wait would not record their
@@ -15,24 +15,26 @@ use super::run_record::RunRecord;
 use super::submitted_tasks::{RunPart, SubmittedTasks, add_to_run};
 use crate::Client;
 
-/// Asks the master for the tasks of killed submits, and returns the completed index.
+/// Asks the master for the tasks of interrupted submits, adds them to the index, and returns the
+/// index.
 pub async fn complete_index(client: &Client) -> Result<SubmittedTasks, CommandError> {
     let mut index = SubmittedTasks::read(client.numbering().await?.master)?;
-    let (state, mut seen) = (dirs::state()?, BTreeSet::new());
-    // A resume may join an earlier submit. Unrecorded tasks then belong to the newest command.
+    let (state, mut seen_keys) = (dirs::state()?, BTreeSet::new());
+    // Go from newest to oldest. A resume may share the key of an earlier submit, and unrecorded
+    // tasks then belong to the newest command.
     for command in index.commands.iter().rev() {
         if let Some((key, run)) = command.key.zip(command.run)
-            && seen.insert(key)
+            && seen_keys.insert(key)
             && command.progress == SubmitProgress::Begun
             && RunRecord::open(&state, run)?.is_some_and(|record| !record.is_running)
             && let Some(submit) = client.submit_by_key(key).await?
         {
-            let numbered = submit
+            let numbered_tasks = submit
                 .runs
                 .iter()
                 .flat_map(|rows| tasks_of(rows.range()).zip(rows.row.saturating_add(1)..=u64::MAX));
-            let missing = numbered.filter(|(task, _)| index.place_in_run(client, *task).is_none());
-            add_to_run(client, RunPart::of(run), missing)?;
+            let unrecorded = numbered_tasks.filter(|(task, _)| index.place_in_run(client, *task).is_none());
+            add_to_run(client, RunPart::of(run), unrecorded)?;
         }
     }
     index.read_new_lines()?;

@@ -1,5 +1,5 @@
-//! Records which tasks the selectors `last` and `here` refer to, and how the last `muster wait all`
-//! finished.
+//! Records which tasks the selectors `last` and `here` (as in `muster wait last`) refer to, and how
+//! the last `muster wait all` finished.
 
 use muster_proto::MasterId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -14,7 +14,7 @@ use super::submitted_tasks::{IndexEntry, SubmittedTasks, append_to_index};
 use crate::receive::result_places::FileTime;
 use crate::{Client, TaskRange};
 
-/// The tasks of one command at a master.
+/// The tasks that one command submitted to a master.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LastSubmit {
@@ -24,7 +24,7 @@ pub struct LastSubmit {
     pub name: String,
     /// The working directory; empty if unknown.
     pub directory: String,
-    /// The start of the command line.
+    /// The command line, truncated.
     pub command: String,
     /// Whether the command is a `muster run`, which `last` does not select.
     pub is_run: bool,
@@ -33,13 +33,13 @@ pub struct LastSubmit {
     /// The number of the run's record.
     pub run: Option<u64>,
     pub progress: SubmitProgress,
-    /// The command's tasks in argument order, including tasks that a resume kept or adopted.
+    /// The command's tasks in argument order, including tasks that a resume reused.
     pub ranges: Vec<TaskRange>,
-    /// The newest task; `None` if a release without incarnations submitted it.
+    /// The newest task, for detecting a restored master. `None` if an older release submitted it.
     pub newest: Option<TaskIdentity>,
 }
 
-/// How far a submit has come.
+/// How far a submit has progressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SubmitProgress {
@@ -53,7 +53,7 @@ pub enum SubmitProgress {
 }
 
 impl LastSubmit {
-    /// Describes the command that begins with `start`, at the master `name`.
+    /// Creates the entry for the run described by `start`, at the master called `name`.
     pub fn of(start: &RunStart, name: &str) -> LastSubmit {
         let line = describe_command(&start.words);
         LastSubmit {
@@ -70,14 +70,13 @@ impl LastSubmit {
     /// Sets the command's tasks. Each range comes with the number of its first row.
     pub(crate) fn select(&mut self, selection: &mut [(u64, TaskRange)]) {
         selection.sort();
-        let joined = selection.chunk_by(|(_, before), (_, next)| before.1.0 + 1 == next.0.0);
-        self.ranges = joined
+        let adjacent_ranges = selection.chunk_by(|(_, previous), (_, next)| previous.1.0 + 1 == next.0.0);
+        self.ranges = adjacent_ranges
             .map(|ranges| (ranges[0].1.0, ranges[ranges.len() - 1].1.1))
             .collect();
     }
 
-    /// Saves this submit. It applies under every name by which tasks were submitted to the client's
-    /// master.
+    /// Appends this entry to the master's index, which is shared by all names for that master.
     ///
     /// # Errors
     /// Fails if the state directory cannot be written.
@@ -96,26 +95,27 @@ impl LastSubmit {
     /// # Errors
     /// Fails if a record cannot be read.
     pub fn all(name: &str) -> Result<Vec<LastSubmit>, CommandError> {
-        let mut all = Vec::new();
+        let mut commands = Vec::new();
         for index in SubmittedTasks::of_name(name)? {
-            // Masters of wire version 1 do not report an id, so they share an index.
-            let is_meant =
+            // Masters with wire version 1 report no id and therefore share one index, so filter it
+            // by name.
+            let is_for_master =
                 |command: &LastSubmit| index.master != MasterId(0) || command.name == name;
-            all.extend(index.commands.into_iter().rev().filter(is_meant));
+            commands.extend(index.commands.into_iter().rev().filter(is_for_master));
         }
-        all.retain(|command| command.progress != SubmitProgress::Refused);
-        if let Some(earlier) = legacy::last_submit(name) {
-            all.insert(
-                all.iter()
-                    .take_while(|command| command.at >= earlier.at)
+        commands.retain(|command| command.progress != SubmitProgress::Refused);
+        if let Some(legacy_submit) = legacy::last_submit(name) {
+            commands.insert(
+                commands.iter()
+                    .take_while(|command| command.at >= legacy_submit.at)
                     .count(),
-                earlier,
+                legacy_submit,
             );
         }
-        Ok(all)
+        Ok(commands)
     }
 
-    /// Asks the master for the tasks of a submit that has not ended.
+    /// Completes the task list of an interrupted submit by asking the master.
     ///
     /// # Errors
     /// Fails if the master cannot be reached.
@@ -142,8 +142,8 @@ impl LastSubmit {
     }
 }
 
-/// The result of the last `muster wait all`. The next wait does not see the results that this wait
-/// collected.
+/// The result of the last `muster wait all`. It is saved because the next wait cannot see the
+/// outcomes that this one collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastWait {
     /// The exit code for the tasks that had ended.
@@ -153,7 +153,7 @@ pub struct LastWait {
 }
 
 impl LastWait {
-    /// Returns the last wait at a master. Earlier releases have stored it by the master's `name`.
+    /// Returns the last wait at a master. `name` is needed for the files of earlier releases.
     pub fn read(master: MasterId, name: &str) -> LastWait {
         let recorded = SubmittedTasks::read(master)
             .ok()
@@ -181,5 +181,6 @@ impl LastWait {
     }
 }
 
-/// The characters of a command line that are kept, to tell the user what `last` has chosen.
+/// Maximum number of stored characters of a command line. It only serves to show the user what
+/// `last` selected.
 const COMMAND_CHARS_MAX: usize = 120;

@@ -24,26 +24,27 @@ use crate::describe::sandbox_path::local_path;
 use crate::local::scratch::Scratch;
 use crate::records::dirs;
 
-/// Results of killed runs with the same job log.
+/// The results of killed runs that wrote the same job log.
 #[derive(Debug, Default)]
 pub struct UndeliveredResults {
     results: Vec<(Argv, Arc<RunResult>)>,
     stores: Vec<ContentStore>,
     direct_dirs: Vec<PathBuf>,
-    /// Keep other commands from removing the files.
+    /// Locks that keep other commands from removing the files.
     _locks: Vec<DirLock>,
 }
 
-/// Results by the numbers of their tasks, and the files of these results.
+/// Pairs of task number and result, and the digest and path of each result file.
 type MatchedResults = (Vec<(u64, RunResult)>, Vec<(Digest, PathBuf)>);
 
-/// Notes in the directory of a run which job log it writes. Without it, results that are lost with the run are not found.
+/// Stores the path of the run's job log in its scratch directory. `UndeliveredResults::find` needs
+/// it to recognise the run.
 pub fn note_job_log(scratch: &Scratch, job_log: &Path) {
-    let note = |job_log: PathBuf| {
+    let write_path = |job_log: PathBuf| {
         let path = scratch.path().join(JOB_LOG_FILE);
         fs::write(path, job_log.as_os_str().as_bytes())
     };
-    if let Err(error) = std::path::absolute(job_log).and_then(note) {
+    if let Err(error) = std::path::absolute(job_log).and_then(write_path) {
         tracing::debug!(%error, "cannot record the path of this run's job log");
     }
 }
@@ -51,20 +52,20 @@ pub fn note_job_log(scratch: &Scratch, job_log: &Path) {
 impl UndeliveredResults {
     /// Finds the results of killed runs that wrote `job_log`.
     pub fn find(job_log: &Path) -> UndeliveredResults {
-        let mut left = UndeliveredResults::default();
+        let mut undelivered = UndeliveredResults::default();
         let Ok(job_log) = std::path::absolute(job_log) else {
-            return left;
+            return undelivered;
         };
         for run in dirs::command_dirs() {
-            let is_same = fs::read(run.join(JOB_LOG_FILE))
+            let has_same_job_log = fs::read(run.join(JOB_LOG_FILE))
                 .is_ok_and(|path| OsStr::from_bytes(&path) == job_log.as_os_str());
-            // A run that is alive holds the lock.
-            if is_same && let Ok(lock) = DirLock::acquire(&run) {
-                left.add_run(&run);
-                left._locks.push(lock);
+            // Skip runs that are still alive, which hold the lock.
+            if has_same_job_log && let Ok(lock) = DirLock::acquire(&run) {
+                undelivered.add_run(&run);
+                undelivered._locks.push(lock);
             }
         }
-        left
+        undelivered
     }
 
     fn add_run(&mut self, run: &Path) {
@@ -92,46 +93,48 @@ impl UndeliveredResults {
         output_dir: &PlaceholderText,
         numbers: &BTreeSet<u64>,
     ) -> MatchedResults {
-        let mut places: HashMap<String, Vec<u64>> = HashMap::new();
+        let mut positions: HashMap<String, Vec<u64>> = HashMap::new();
         if !self.results.is_empty() {
-            for at in numbers
+            for position in numbers
                 .iter()
                 .rev()
                 .filter_map(|number| ensemble.place_of(*number))
             {
-                let command = ensemble.command_of(at);
-                // Files of two directories may have one name in their sandboxes.
-                if command == ensemble.given_command_of(at)
+                let command = ensemble.command_of(position);
+                // Skip tasks whose arguments were renamed for the sandbox, because files from
+                // different directories may get the same name.
+                if command == ensemble.given_command_of(position)
                     && let Ok(argv) = Argv::new(&command)
                 {
-                    places.entry(argv.as_str().to_owned()).or_default().push(at);
+                    positions.entry(argv.as_str().to_owned()).or_default().push(position);
                 }
             }
         }
         let (mut results, mut files) = (Vec::new(), Vec::new());
-        for (argv, ran) in &self.results {
-            let places = places.get_mut(argv.as_str()).filter(|_| ran.result.is_ok());
-            let Some((at, places)) = places.and_then(|places| Some((*places.last()?, places)))
+        for (argv, run_result) in &self.results {
+            let positions = positions.get_mut(argv.as_str()).filter(|_| run_result.result.is_ok());
+            let Some((position, positions)) = positions.and_then(|positions| Some((*positions.last()?, positions)))
             else {
                 continue;
             };
-            let output_dir = local_path(&ensemble.fill(output_dir, at));
-            let stored = ran.files().map(|file| self.find_file(file.digest));
-            let direct = ran
+            let output_dir = local_path(&ensemble.fill(output_dir, position));
+            let stored = run_result.files().map(|file| self.find_file(file.digest));
+            let direct = run_result
                 .outputs
                 .iter()
                 .filter(|output| output.direct_number.is_some());
             let direct = direct.map(|output| self.find_direct(output, &output_dir));
-            if let Some(found) = stored.chain(direct).collect::<Option<Vec<_>>>() {
-                places.pop();
-                files.extend(found);
-                results.push((ensemble.number_of(at), RunResult::clone(ran)));
+            if let Some(result_files) = stored.chain(direct).collect::<Option<Vec<_>>>() {
+                positions.pop();
+                files.extend(result_files);
+                results.push((ensemble.number_of(position), RunResult::clone(run_result)));
             }
         }
         (results, files)
     }
 
-    /// Finds a direct output. The run may have moved it to `output_dir` just before it was killed.
+    /// Finds a direct output, which a local worker left outside its store. The run may have moved
+    /// it to `output_dir` just before it was killed.
     fn find_direct(&self, output: &ReturnedFile, output_dir: &Path) -> Option<(Digest, PathBuf)> {
         let number = output.direct_number?.get();
         let paths = self
@@ -158,21 +161,21 @@ impl UndeliveredResults {
     }
 }
 
-/// Returns the outcome for the `n`th recovered result, under a number that no master gives.
-pub fn recovered_outcome(n: u64, mut ran: RunResult) -> Outcome {
+/// Builds an outcome for the `n`th recovered result, with a task id that no master issues.
+pub fn recovered_outcome(n: u64, mut run_result: RunResult) -> Outcome {
     let attempt_no = AttemptNo {
         epoch: Epoch(1),
         n: 1,
     };
-    // The new master gets all files.
-    ran.outputs
+    // No output is direct any more, because all recovered files are uploaded to the new master.
+    run_result.outputs
         .iter_mut()
         .for_each(|output| output.direct_number = None);
     Outcome {
         task: TaskId(FIRST_TASK + n),
         kind: OutcomeKind::Ran {
             attempt_no,
-            ran: Arc::new(ran),
+            ran: Arc::new(run_result),
         },
         attempts: 1,
         site: Arc::default(),
@@ -181,9 +184,9 @@ pub fn recovered_outcome(n: u64, mut ran: RunResult) -> Outcome {
     }
 }
 
-/// The directory of a run's direct inputs and outputs.
+/// The subdirectory in which a run exchanges files directly with its local workers.
 pub const DIRECT_DIR: &str = "direct";
-/// The file that names a run's job log.
+/// The file that holds the path of a run's job log.
 const JOB_LOG_FILE: &str = "job-log";
-/// Greater than the number of any task.
+/// The first id for recovered results, greater than any real task id.
 const FIRST_TASK: u64 = 1 << 62;

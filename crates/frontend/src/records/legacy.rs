@@ -1,6 +1,6 @@
-//! Reads what earlier releases have kept on this computer, and converts it to today's records.
+//! Reads the state files of earlier releases, and converts them to the current record types.
 //!
-//! Nothing here writes a file. The formats are, below the state directory:
+//! This module never writes. The old files, relative to the state directory, are:
 //!
 //! | files | contents |
 //! |---|---|
@@ -35,7 +35,7 @@ use crate::receive::result_places::FileTime;
 pub(crate) use killed_run::find_open_tasks;
 pub(crate) use versions::{OldVersions, convert_end};
 
-/// Returns the entries for the index of a master.
+/// Converts a master's legacy task list to index entries.
 pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, CommandError> {
     let (dir, mut entries) = (
         path_of("submitted", &format!("{:016x}", master.0))?,
@@ -45,18 +45,18 @@ pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, Command
         let dirs = line["part"]["output_dirs"].clone();
         match (serde_json::from_value(line), dirs["listed"].as_str()) {
             (Ok(IndexEntry::Part(part)), Some(file)) => {
-                let listed: Vec<String> =
+                let task_dirs: Vec<String> =
                     serde_json::from_slice(&fs::read(dir.join(file)).unwrap_or_default())
                         .unwrap_or_default();
-                let single = |(task, dir)| Part {
+                let single_task_part = |(task, dir)| Part {
                     range: (task, task),
                     output_dir: Some(dir),
                     ..part.clone()
                 };
                 entries.extend(
                     tasks_of(part.range)
-                        .zip(listed)
-                        .map(single)
+                        .zip(task_dirs)
+                        .map(single_task_part)
                         .map(IndexEntry::Part),
                 );
             }
@@ -70,7 +70,7 @@ pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, Command
     Ok(entries)
 }
 
-/// Returns the masters that have had a name, the oldest first.
+/// Returns the ids of the masters that have been called `name`, oldest first.
 pub(super) fn masters_of(name: &str) -> Vec<MasterId> {
     let (text, _) = read("submitted/names", &format!("{name}.masters")).unwrap_or_default();
     text.lines()
@@ -86,16 +86,16 @@ pub(super) fn last_submit(name: &str) -> Option<LastSubmit> {
         tasks: String,
         last: TaskIdentity,
     }
-    if let Some((key, at)) = read("last-key", name) {
+    if let Some((key, modified)) = read("last-key", name) {
         let key = serde_json::from_str(&key).ok();
         return Some(LastSubmit {
-            at,
+            at: modified,
             key,
             progress: SubmitProgress::Begun,
             ..LastSubmit::default()
         });
     }
-    let (tasks, at) = read("last", name).unwrap_or_default();
+    let (tasks, modified) = read("last", name).unwrap_or_default();
     let parse = |range: &str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         Some((TaskId(first.parse().ok()?), TaskId(last.parse().ok()?)))
@@ -107,14 +107,14 @@ pub(super) fn last_submit(name: &str) -> Option<LastSubmit> {
         .map(|origin| origin.last);
     let ranges: Option<Vec<_>> = tasks.split(',').map(parse).collect();
     ranges.map(|ranges| LastSubmit {
-        at,
+        at: modified,
         ranges,
         newest,
         ..LastSubmit::default()
     })
 }
 
-/// Returns the exit code of the last `wait all`, and whether it has seen all tasks end.
+/// Returns the exit code of the last `muster wait all`, and whether all tasks had ended.
 pub(super) fn last_wait(master: MasterId, name: &str) -> Option<(u8, bool)> {
     let (text, _) = read("last", &format!("{master}.wait"))
         .or_else(|| read("last", &format!("{name}.wait")))?;
@@ -122,7 +122,7 @@ pub(super) fn last_wait(master: MasterId, name: &str) -> Option<(u8, bool)> {
     Some((code.parse().ok()?, code == text))
 }
 
-/// Returns the submits that the master `name` still has, and the tasks that they submitted again.
+/// Returns the recorded submits that the master `name` still has, and the tasks that were retried.
 pub fn submits(name: &str, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTreeSet<TaskId>) {
     #[derive(Deserialize)]
     #[serde(rename_all = "snake_case")]
@@ -131,19 +131,19 @@ pub fn submits(name: &str, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTr
         /// The tasks that the submit on the previous line retries.
         Retried(Vec<TaskId>),
     }
-    let (mut submits, mut retried, mut is_kept) = (Vec::new(), BTreeSet::new(), true);
+    let (mut submits, mut retried, mut is_at_master) = (Vec::new(), BTreeSet::new(), true);
     let (text, _) = read("submitted", &format!("{name}.submits")).unwrap_or_default();
     for line in text.lines().flat_map(serde_json::from_str) {
         match line {
             Line::Submit(submit) => {
-                is_kept = submit
+                is_at_master = submit
                     .runs
                     .iter()
                     .all(|(first, ..)| numbering.is_issued(TaskId(*first)))
                     && submit.last.is_none_or(|last| numbering.contains(last));
-                submits.extend(is_kept.then_some(*submit));
+                submits.extend(is_at_master.then_some(*submit));
             }
-            Line::Retried(tasks) => retried.extend(tasks.into_iter().filter(|_| is_kept)),
+            Line::Retried(tasks) => retried.extend(tasks.into_iter().filter(|_| is_at_master)),
         }
     }
     (submits, retried)
@@ -152,10 +152,10 @@ pub fn submits(name: &str, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTr
 /// Returns the text and the modification time of a file.
 fn read(dir: &str, name: &str) -> Option<(String, FileTime)> {
     let path = path_of(dir, name).ok()?;
-    let found = path.metadata().ok()?;
+    let metadata = path.metadata().ok()?;
     Some((
         fs::read_to_string(path).ok()?,
-        (found.mtime(), found.mtime_nsec()),
+        (metadata.mtime(), metadata.mtime_nsec()),
     ))
 }
 

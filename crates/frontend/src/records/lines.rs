@@ -14,7 +14,8 @@ use serde::de::DeserializeOwned;
 use super::dirs;
 use crate::FileError;
 
-/// Opens a file for appending, and ends a line that a crash may have cut. Only the user can read it.
+/// Opens a file for appending, readable only by the user. Writes a newline first, in case a crash
+/// left an incomplete line.
 pub(super) fn open_for_append(path: &Path) -> Result<File, FileError> {
     let open = || {
         dirs::create_private(path.parent().unwrap_or(path))?;
@@ -41,19 +42,20 @@ pub(super) fn append(file: &File, path: &Path, lines: &[impl Serialize]) -> Resu
         .map_err(|source| FileError::new(path, source))
 }
 
-/// Appends bytes. On NFS, each host appends at the end that it last saw, so two login nodes could
-/// overwrite each other's lines. There, a lock is held until the server has the bytes.
+/// Appends bytes. On NFS, holds a lock until the data is synced, because each client appends at the
+/// end that it last saw and two hosts could overwrite each other's lines.
 fn write_at_end(mut file: &File, bytes: &[u8]) -> io::Result<()> {
     let is_on_nfs =
-        rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type == rustix::fs::NFS_SUPER_MAGIC);
-    // If the server has no locks, the write is still safe on a single host.
+        rustix::fs::fstatfs(file).is_ok_and(|stat| stat.f_type == rustix::fs::NFS_SUPER_MAGIC);
+    // Continue without the lock if the server has no locking. The write is then still safe on a
+    // single host.
     let lock = is_on_nfs.then(|| {
         let lock = File::create(dirs::state().ok()?.join("append.lock")).ok()?;
         lock.lock().ok().map(|()| lock)
     });
     file.write_all(bytes)?;
     match lock.flatten() {
-        Some(_held) => file.sync_data(),
+        Some(_lock) => file.sync_data(),
         None => Ok(()),
     }
 }
@@ -86,5 +88,5 @@ pub(super) fn read<T: DeserializeOwned>(
     }
 }
 
-/// Few large reads, because each read is a round trip on NFS.
+/// The read buffer size. It is large because each read is a round trip on NFS.
 const READ_BYTES: usize = 1 << 20;

@@ -1,4 +1,7 @@
-//! Finds the tasks of a master in the records of this computer.
+//! Looks up a master's tasks in this computer's run records.
+//!
+//! A task has an *id* at the master and a *number* within its run. A retry keeps the number but
+//! gets a new id.
 
 use muster_proto::task_set::tasks_of;
 use std::collections::btree_map::Entry as MapEntry;
@@ -23,22 +26,22 @@ use crate::{Client, FileError};
 /// up.
 #[derive(Debug)]
 pub struct RecordedTasks {
-    /// The tasks that this computer has submitted there.
+    /// The index of the tasks that this computer has submitted to the master.
     pub submitted: SubmittedTasks,
     state: PathBuf,
     runs: BTreeMap<u64, Option<RecordedRun>>,
 }
 
-/// The contents of a record.
+/// A run record, loaded into memory.
 #[derive(Debug)]
 pub struct RecordedRun {
     pub number: u64,
     pub start: RunStart,
-    /// Whether a command holds the record.
+    /// Whether a running command has the record locked.
     pub is_running: bool,
     /// The exit status of the run's command.
     pub exit: Option<i32>,
-    /// The arguments of `muster.map`, if the run is one.
+    /// The arguments of `muster.map`, if the run came from that function.
     pub map: Option<Arc<MapSpec>>,
     /// The submitted tasks, by their numbers in the run.
     pub planned: HashMap<u64, PlannedTask>,
@@ -49,7 +52,8 @@ pub struct RecordedRun {
     pub shared: HashMap<Option<FileTime>, (FileSet, InputsByPath)>,
     /// The listings of the input directories.
     pub directories: Directories,
-    /// The tasks whose inputs a retry has read again.
+    /// The tasks as resubmitted by retries, keyed by number and by the time at which the retry read
+    /// the inputs.
     repeats: HashMap<(u64, FileTime), PlannedTask>,
     record: RunRecord,
 }
@@ -62,7 +66,7 @@ pub struct TaskInRun<'a> {
     pub number: u64,
     /// When a retry reread the task's inputs, if it did.
     pub read_at: Option<FileTime>,
-    /// The task as it was submitted, unless an earlier release has left it out.
+    /// The task as it was submitted. May be missing in records of earlier releases.
     pub planned: Option<&'a PlannedTask>,
     /// The task's outcome, if it was delivered to this computer.
     pub end: Option<&'a TaskEntry>,
@@ -81,7 +85,7 @@ impl RecordedTasks {
         })
     }
 
-    /// Opens the records for a caller that knows the run of each task.
+    /// Opens the records without the index, for a caller that already knows each task's run.
     pub(crate) fn without_index(state: PathBuf) -> RecordedTasks {
         RecordedTasks {
             submitted: SubmittedTasks::default(),
@@ -90,12 +94,12 @@ impl RecordedTasks {
         }
     }
 
-    /// Returns the directory below which the records are.
+    /// Returns the state directory that contains the records.
     pub fn state(&self) -> &Path {
         &self.state
     }
 
-    /// Returns the directories in which `tasks` were submitted here.
+    /// Returns the local directories from which `tasks` were submitted.
     ///
     /// # Errors
     /// Fails if a record cannot be read.
@@ -108,7 +112,7 @@ impl RecordedTasks {
         for task in self.submitted.samples_of_runs(tasks) {
             origins.extend(
                 self.find(client, task)?
-                    .map(|found| found.run.start.directory.clone()),
+                    .map(|recorded| recorded.run.start.directory.clone()),
             );
         }
         Ok(origins)
@@ -124,33 +128,33 @@ impl RecordedTasks {
         client: &Client,
         tasks: &TaskSet,
     ) -> Result<Vec<TaskId>, FileError> {
-        let (mut open, mut found) = (Vec::from_iter(tasks.ranges()), BTreeMap::new());
+        let (mut to_visit, mut ancestors) = (Vec::from_iter(tasks.ranges()), BTreeMap::new());
         let (mut runs, mut seen) = (BTreeSet::new(), TaskSet::default());
-        while let Some(range) = open.pop() {
+        while let Some(range) = to_visit.pop() {
             for task in seen.absent_in(range).into_iter().flat_map(tasks_of) {
                 let Some(recorded) = self.find(client, task)? else {
                     continue;
                 };
-                found.insert((recorded.run.number, recorded.number), task);
+                ancestors.insert((recorded.run.number, recorded.number), task);
                 if runs.insert(recorded.run.number) {
-                    open.extend(&recorded.run.start.predecessors);
+                    to_visit.extend(&recorded.run.start.predecessors);
                 }
             }
             seen.insert_range(range);
         }
         for run in runs {
             for rows in self.submitted.tasks_of_run(client, run) {
-                for (repeat, number) in tasks_of(rows.range()).zip(rows.row + 1..) {
-                    if let Some(task) = found
+                for (retry, number) in tasks_of(rows.range()).zip(rows.row + 1..) {
+                    if let Some(task) = ancestors
                         .get_mut(&(run, number))
                         .filter(|task| !tasks.contains(**task))
                     {
-                        *task = repeat;
+                        *task = retry;
                     }
                 }
             }
         }
-        Ok(found.into_values().collect())
+        Ok(ancestors.into_values().collect())
     }
 
     /// Finds a task, if this computer has submitted it.
@@ -162,11 +166,11 @@ impl RecordedTasks {
         client: &Client,
         task: TaskId,
     ) -> Result<Option<TaskInRun<'_>>, FileError> {
-        let place = self.submitted.place_in_run(client, task);
-        place.map_or(Ok(None), |place| self.find_at(place, task))
+        let location = self.submitted.place_in_run(client, task);
+        location.map_or(Ok(None), |location| self.find_at(location, task))
     }
 
-    /// Finds a task by its run and its number there.
+    /// Finds a task by its run and its number in that run.
     ///
     /// # Errors
     /// Fails if the record cannot be read.
@@ -176,32 +180,32 @@ impl RecordedTasks {
         task: TaskId,
     ) -> Result<Option<TaskInRun<'_>>, FileError> {
         let run = match self.runs.entry(run) {
-            MapEntry::Occupied(known) => known.into_mut(),
+            MapEntry::Occupied(entry) => entry.into_mut(),
             MapEntry::Vacant(new) => new.insert(RecordedRun::read(&self.state, run)?),
         };
         let Some(run) = run else {
             return Ok(None);
         };
-        let is_listed = read_at.map_or(run.planned.contains_key(&number), |at| {
-            run.repeats.contains_key(&(number, at))
+        let is_listed = read_at.map_or(run.planned.contains_key(&number), |time| {
+            run.repeats.contains_key(&(number, time))
         });
         let is_left_out =
             run.start.version == 0 && run.start.job_log.is_empty() && number > LEGACY_TASKS_MAX;
         if !is_listed && !is_left_out {
-            // The run's command was still submitting when the record was read.
+            // Read on, because the run may still have been submitting when its record was loaded.
             run.read_new_entries()?;
         }
-        let repeat = read_at.and_then(|at| run.repeats.get(&(number, at)));
+        let retry = read_at.and_then(|time| run.repeats.get(&(number, time)));
         Ok(Some(TaskInRun {
             run,
             number,
             read_at,
-            planned: repeat.or_else(|| run.planned.get(&number)),
+            planned: retry.or_else(|| run.planned.get(&number)),
             end: run.ended.get(&(number, task)),
         }))
     }
 
-    /// Returns the run and the recorded end of one task, without keeping the run's other tasks.
+    /// Returns the run number and recorded outcome of one task, without caching the run.
     ///
     /// # Errors
     /// Fails if the record cannot be read.
@@ -216,11 +220,11 @@ impl RecordedTasks {
         let Some(mut record) = RunRecord::open(&self.state, part.run)? else {
             return Ok(None);
         };
-        let mut ends = record.read_ends(&|end| (end.number, end.task) == (number, task))?;
-        Ok(ends.pop().map(|end| (part.run, end)))
+        let mut outcomes = record.read_ends(&|end| (end.number, end.task) == (number, task))?;
+        Ok(outcomes.pop().map(|end| (part.run, end)))
     }
 
-    /// Returns a run in which a task has already been looked up.
+    /// Returns a run if it has already been loaded.
     pub fn loaded_run(&self, run: u64) -> Option<&RecordedRun> {
         self.runs.get(&run)?.as_ref()
     }
@@ -243,7 +247,7 @@ impl RecordedTasks {
         Some((first, recorded().unwrap_or(indexed)))
     }
 
-    /// Frees the memory for a task whose result will not come again.
+    /// Frees the cached data of a task whose result will not be delivered again.
     pub fn forget(&mut self, (part, number): RunPlace) {
         if let Some(Some(run)) = self.runs.get_mut(&part.run) {
             run.planned.remove(&number);
@@ -256,16 +260,16 @@ impl RecordedTasks {
 }
 
 impl TaskInRun<'_> {
-    /// Returns whether the task has succeeded, and one of its files has changed since their
-    /// delivery.
+    /// Returns whether the task succeeded and one of its output files has changed since it was
+    /// downloaded.
     pub fn has_edited_output(self) -> bool {
         self.end
             .filter(|end| end.failure.is_none() && !self.run.start.is_in_place)
             .is_some_and(|end| {
                 end.touched.iter().any(|file| {
-                    let now = fingerprint::of_path(&self.run.start.locate(&file.path));
+                    let current = fingerprint::of_path(&self.run.start.locate(&file.path));
                     file.fingerprint != fingerprint::UNCOMPARED
-                        && ![file.fingerprint, fingerprint::MISSING].contains(&now)
+                        && ![file.fingerprint, fingerprint::MISSING].contains(&current)
                 })
             })
     }
@@ -300,11 +304,12 @@ impl RecordedRun {
     fn read_new_entries(&mut self) -> Result<(), FileError> {
         self.record.read_entries(&mut |entry| match entry {
             RunEntry::Planned(task) => drop(match task.read_at {
-                Some(at) => self.repeats.insert((task.number, at), task),
+                Some(time) => self.repeats.insert((task.number, time), task),
                 None => self.planned.insert(task.number, task),
             }),
             RunEntry::Task(task) => {
-                // Each retry of a local run has a new master, whose task numbers begin again.
+                // Drop earlier outcomes of this task. Each retry of a local run has a new master
+                // whose ids start over, so the ids do not show which outcome is the latest.
                 if self.start.master.is_empty() && self.start.has_fingerprints {
                     let earlier = (task.number, TaskId(0))..=(task.number, TaskId(u64::MAX));
                     self.ended.extract_if(earlier, |_, _| true).for_each(drop);
@@ -328,19 +333,19 @@ impl RecordedRun {
         })
     }
 
-    /// Returns whether the run used an embedded federation.
+    /// Returns whether the run started its own local master.
     pub fn is_embedded(&self) -> bool {
         self.start.master.is_empty() && (self.start.has_fingerprints || self.planned.is_empty())
     }
 
-    /// Returns the outcome of the latest repeat of the task with this number.
+    /// Returns the latest outcome of the task with this number, including retries.
     pub fn last_end(&self, number: u64) -> Option<&TaskEntry> {
-        let ends = self
+        let outcomes = self
             .ended
             .range((number, TaskId(0))..=(number, TaskId(u64::MAX)));
-        ends.map(|(_, end)| end).next_back()
+        outcomes.map(|(_, end)| end).next_back()
     }
 }
 
-/// Up to release 0.5, the record of a submit lists only this many tasks.
+/// Maximum number of tasks listed in a submit's record, up to release 0.5.
 const LEGACY_TASKS_MAX: u64 = 100_000;

@@ -1,8 +1,8 @@
-//! The arguments of each `muster submit`, so that `muster retry` can read the files of its tasks
-//! again.
+//! Stores the arguments of each `muster submit`, so that `muster retry` can read its tasks' input
+//! files again.
 //!
-//! The master keeps them, signed, as the note of the submit. The record of the run has them too,
-//! for a master whose release keeps no submits, and for arguments that are too long for a note.
+//! The arguments are signed and stored at the master, as the submit's *note*. The local run record
+//! has them too, in case the master is too old to store notes or the arguments are too long.
 
 use super::recorded_tasks::RecordedTasks;
 use crate::FileError;
@@ -21,25 +21,25 @@ use crate::describe::ensemble::TaskDependency;
 use crate::records::signer::Signer;
 use crate::{Client, ClientError};
 
-/// A submit. Its texts are encoded by [`os_text`].
+/// The stored arguments of a submit. Strings are encoded with [`os_text`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RememberedSubmit {
     /// The working directory of the command.
     pub directory: String,
     /// The arguments of `muster submit`.
     pub arguments: Vec<String>,
-    /// Consecutive tasks that are consecutive rows of the ensemble: first task, first row, count.
+    /// Run-length encoded mapping from tasks to argument rows: first task, first row, count.
     pub(super) runs: Vec<(u64, u64, u64)>,
-    /// The last task; `None` if a release without incarnations submitted it.
+    /// The last task, for detecting a restored master. `None` if an older release submitted it.
     #[serde(default)]
     pub(super) last: Option<TaskIdentity>,
-    /// `None` for a submit of an earlier release.
+    /// `None` if an older release made the submit.
     #[serde(default)]
     pub context: Option<SubmitContext>,
     /// The submit key, if the master stores the submit.
     #[serde(skip)]
     pub key: Option<SubmitKey>,
-    /// The digest of the rows, if they came from a file and the master stores the submit.
+    /// The digest of the argument rows, if they came from a file and the master stores the submit.
     #[serde(skip)]
     pub table: Option<u64>,
     /// Whether the arguments were given to `muster run`.
@@ -60,8 +60,8 @@ pub struct SubmitContext {
 }
 
 impl RememberedSubmit {
-    /// Returns the note for a submit with these arguments in the current directory; none if they
-    /// are too long.
+    /// Builds the signed note for a submit from the current directory. Returns `None` if it would
+    /// be too long.
     pub fn note(
         signer: &Signer,
         arguments: &[String],
@@ -74,7 +74,8 @@ impl RememberedSubmit {
         (note.len() <= SUBMIT_NOTE_BYTES_MAX).then_some(note)
     }
 
-    /// Returns the submits of `tasks` whose notes this computer has written.
+    /// Fetches the submits of `tasks` from the master, keeping only those whose notes this computer
+    /// signed.
     ///
     /// # Errors
     /// Fails if the master cannot be reached.
@@ -124,7 +125,8 @@ impl RememberedSubmit {
         Ok(submits)
     }
 
-    /// Returns the recorded commands that have submitted some of `tasks`, and that have left no note.
+    /// Reads the submits of `tasks` from the local run records, for commands that stored no note at
+    /// the master.
     ///
     /// # Errors
     /// Fails if a record cannot be read.
@@ -135,12 +137,12 @@ impl RememberedSubmit {
     ) -> Result<Vec<RememberedSubmit>, FileError> {
         let mut starts = BTreeMap::new();
         for task in records.submitted.samples_of_runs(tasks) {
-            if let Some(found) = records.find(client, task)?.filter(|found| {
-                !found.run.start.job_log.is_empty() || found.run.start.context.is_some()
+            if let Some(recorded) = records.find(client, task)?.filter(|recorded| {
+                !recorded.run.start.job_log.is_empty() || recorded.run.start.context.is_some()
             }) {
                 starts
-                    .entry(found.run.number)
-                    .or_insert_with(|| found.run.start.clone());
+                    .entry(recorded.run.number)
+                    .or_insert_with(|| recorded.run.start.clone());
             }
         }
         let submits = starts.into_iter().map(|(run, start)| {
@@ -164,19 +166,19 @@ impl RememberedSubmit {
 
     /// Returns the tasks that must succeed before a task of this submit can start.
     pub fn predecessors_of(&self, task: TaskId) -> impl Iterator<Item = crate::TaskRange> {
-        let all = self
+        let dependencies = self
             .context
             .iter()
             .flat_map(|context| &context.predecessors);
-        let own = all.filter_map(move |dependency| dependency.of_task(self.row(task)? + 1));
-        own.filter(|dependency| dependency.kind == DependencyKind::Succeeded)
+        let task_dependencies = dependencies.filter_map(move |dependency| dependency.of_task(self.row(task)? + 1));
+        task_dependencies.filter(|dependency| dependency.kind == DependencyKind::Succeeded)
             .map(|dependency| (dependency.first, dependency.last))
     }
 
-    /// Returns the row of a task, counted from 0, if the submit had it.
+    /// Returns the argument row of `task`, counted from 0, if the task belongs to this submit.
     pub fn row(&self, task: TaskId) -> Option<u64> {
-        let begun = self.runs.partition_point(|(first, ..)| *first <= task.0);
-        let &(first, row, count) = self.runs[..begun].last()?;
+        let end_index = self.runs.partition_point(|(first, ..)| *first <= task.0);
+        let &(first, row, count) = self.runs[..end_index].last()?;
         RowRun {
             first: TaskId(first),
             row,

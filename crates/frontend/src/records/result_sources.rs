@@ -1,4 +1,5 @@
-//! Remembers the fingerprints of the files from which All-Pairs or Wavefront computed a result file.
+//! Stores the fingerprints of the source files from which the All-Pairs or Wavefront workflow
+//! computed a result file, so that a later run can detect changed sources.
 
 use std::collections::BTreeMap;
 use std::path::{self, Path, PathBuf};
@@ -9,7 +10,7 @@ use super::run_record::text_of;
 use super::{dirs, fingerprint, lines};
 use crate::describe::ensemble::short_digest;
 
-/// The sources of one result file, as they were and as they are.
+/// The recorded and the current fingerprints of one result file's sources.
 #[derive(Debug)]
 pub struct ResultSources {
     path: PathBuf,
@@ -18,7 +19,8 @@ pub struct ResultSources {
 }
 
 impl ResultSources {
-    /// Reads what is recorded for the file `results`, and takes the fingerprints of `sources`.
+    /// Loads the recorded fingerprints for the file `results`, and computes the current ones for
+    /// `sources`.
     ///
     /// # Errors
     /// Fails if the state directory cannot be read.
@@ -56,7 +58,7 @@ impl ResultSources {
         let changed = self
             .current
             .iter()
-            .filter(|(name, now)| self.recorded.get(*name) != Some(now));
+            .filter(|(name, current)| self.recorded.get(*name) != Some(current));
         Ok(lines::append(
             &lines::open_for_append(&self.path)?,
             &self.path,

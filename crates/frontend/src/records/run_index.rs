@@ -1,9 +1,10 @@
-//! Finds the records of the runs in a directory, without opening all records of the account.
+//! Indexes run records by working directory, so that a command need not open all of the user's
+//! records.
 //!
-//! The index is `records/index/DIGEST/RUN`, an empty file for each run below a digest of the run's
+//! Each run has an empty file `records/index/DIGEST/RUN`, where `DIGEST` is a hash of its
 //! directory. Creating a file needs no lock, so several login nodes can share the index on NFS. The
-//! index can be deleted at any time. The next reader adds the missing runs, including runs that an
-//! earlier release has recorded.
+//! index can be deleted at any time. The next reader adds the missing runs, including those
+//! recorded by an earlier release.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -24,7 +25,7 @@ pub struct RunIndex {
 }
 
 impl RunIndex {
-    /// Opens the index, and adds the runs that it lacks.
+    /// Opens the index, and adds any missing runs.
     pub fn open(state: &Path) -> RunIndex {
         let is_complete = catch_up(state)
             .inspect_err(|error| tracing::debug!(%error, "the index of runs is incomplete"))
@@ -49,9 +50,9 @@ impl RunIndex {
         )
     }
 
-    /// Returns the runs that may have written a file in `directory`: the runs in or above it, and
-    /// the runs with results outside their own directories. `searched` has the keys that earlier
-    /// calls have looked up, and their runs are left out.
+    /// Returns the runs that may have written to `directory`: those started in it or in an
+    /// ancestor, and those with results outside their own directories. Skips the index keys in
+    /// `searched`, and adds the new ones to it.
     pub(super) fn runs_reaching(
         &self,
         directory: &Path,
@@ -82,13 +83,13 @@ impl RunIndex {
 /// Adds a run under its directory, or under [`OUTSIDE`].
 pub(super) fn add(state: &Path, key: &str, run: u64) -> Result<(), FileError> {
     let dir = key_dir(state, key);
-    let created = dirs::create_private(&dir).and_then(|()| File::create(dir.join(run.to_string())));
-    created
+    let result = dirs::create_private(&dir).and_then(|()| File::create(dir.join(run.to_string())));
+    result
         .map(drop)
         .map_err(|source| FileError::new(&dir, source))
 }
 
-/// Removes an expired run. An entry that stays is harmless, because its record is gone.
+/// Removes an expired run. Errors are ignored, because an entry without a record is harmless.
 pub(super) fn remove(state: &Path, directory: &str, run: u64) {
     for dir in [directory, OUTSIDE].map(|key| key_dir(state, key)) {
         fs::remove_file(dir.join(run.to_string()))
@@ -99,24 +100,24 @@ pub(super) fn remove(state: &Path, directory: &str, run: u64) {
 
 /// Returns whether an entry has results outside the directory of its run.
 pub(super) fn reaches_outside(entry: &RunEntry) -> bool {
-    let RunEntry::Task(end) = entry else {
+    let RunEntry::Task(task_entry) = entry else {
         return false;
     };
-    let touched = end.touched.iter().map(|file| &file.path);
+    let touched = task_entry.touched.iter().map(|file| &file.path);
     touched
-        .chain(end.delivered.iter().map(|(path, _)| path))
+        .chain(task_entry.delivered.iter().map(|(path, _)| path))
         .any(|path| path.starts_with('/'))
 }
 
-/// Adds the runs after the last run that is known to be indexed.
+/// Indexes the runs that are newer than the high-water mark in the file `complete`.
 fn catch_up(state: &Path) -> Result<(), FileError> {
-    let mark = index_dir(state).join("complete");
-    let known = fs::read_to_string(&mark)
+    let mark_path = index_dir(state).join("complete");
+    let last_indexed = fs::read_to_string(&mark_path)
         .ok()
         .and_then(|text| text.parse().ok());
-    let mut new = run_numbers(state);
-    new.retain(|run| Some(*run) > known);
-    for &run in &new {
+    let mut new_runs = run_numbers(state);
+    new_runs.retain(|run| Some(*run) > last_indexed);
+    for &run in &new_runs {
         if let Some(mut record) = RunRecord::open(state, run)?
             && !key_dir(state, &record.start.directory)
                 .join(run.to_string())
@@ -130,14 +131,16 @@ fn catch_up(state: &Path) -> Result<(), FileError> {
             add(state, &record.start.directory, run)?;
         }
     }
-    // The newest record may still be discarded, and an earlier release would then reuse its number.
-    let [.., settled, _] = new[..] else {
+    // Keep the mark below the newest run. That record may still be discarded, and an earlier
+    // release would then reuse its number.
+    let [.., second_newest, _] = new_runs[..] else {
         return Ok(());
     };
-    write_mark(&mark, settled).map_err(|source| FileError::new(&mark, source))
+    write_mark(&mark_path, second_newest).map_err(|source| FileError::new(&mark_path, source))
 }
 
-/// Overwrites the mark with a number of fixed width, so that a reader never finds the file empty.
+/// Writes the high-water mark in place with a fixed width, so that a reader never sees an empty
+/// file.
 fn write_mark(path: &Path, run: u64) -> io::Result<()> {
     let file = File::options()
         .write(true)
@@ -178,16 +181,16 @@ mod tests {
                 directory: directory.to_owned(),
                 ..RunStart::default()
             };
-            let end = TaskEntry {
+            let task_entry = TaskEntry {
                 delivered: vec![(result.to_owned(), 7)],
                 ..TaskEntry::default()
             };
             RecordWriter::create(state, &start)
                 .unwrap()
-                .add(&[RunEntry::Task(end)])
+                .add(&[RunEntry::Task(task_entry)])
                 .unwrap();
         }
-        // An earlier release does not add its runs to the index.
+        // Simulate a run of an earlier release, which has a record but no index entry.
         fs::write(state.join("records/6"), "{\"directory\":\"/a\"}\n").unwrap();
 
         for _ in ["as written", "rebuilt"] {

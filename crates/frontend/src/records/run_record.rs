@@ -1,7 +1,9 @@
-//! The record of one run. The run's command locks the file, and a later `wait` or `retry` appends
-//! to it.
+//! The on-disk record of one `muster run`, `muster submit` or `muster.map`. The run's command keeps
+//! the file locked, and a later `wait` or `retry` appends to it.
 //!
-//! The first line is the [`RunStart`], and each other line is a [`RunEntry`].
+//! The first line is the [`RunStart`], and each other line is a [`RunEntry`]. A task's *identity*
+//! is a digest by which it is matched across runs, and a *fingerprint* shows whether a file has
+//! changed. An *in-place* run uses the user's directory instead of sandboxes.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -36,50 +38,52 @@ use crate::records::{dirs, legacy, lines, run_index};
 pub struct RunStart {
     /// The format of the record: [`RECORD_VERSION`], or 0 up to release 0.5.
     pub version: u32,
-    /// Milliseconds since 1970.
+    /// The start time in milliseconds since 1970.
     pub started_ms: u64,
-    /// The same moment by the clock of the file system.
+    /// The start time by the file system's clock.
     pub file_time: FileTime,
     /// The working directory.
     pub directory: String,
     /// The command line, without the path of this program.
     pub words: Vec<String>,
-    /// The path of the job log, which also identifies a command without one; empty for a submit.
+    /// The path of the job log. A `muster run` without a log still has a path, which identifies the
+    /// command. Empty for `muster submit`.
     pub job_log: String,
     /// The number of tasks in the run.
     pub tasks: u64,
-    /// Whether an earlier release has run all tasks of its command anew, without listing them.
+    /// Set by earlier releases: whether the run repeated all tasks of its command without listing
+    /// them.
     #[serde(skip_serializing)]
     pub replaces_earlier: bool,
     pub is_in_place: bool,
     /// Whether the command has a resume option.
     pub is_resume: bool,
-    /// Whether the command writes the tasks' streams to files, which no other command can do in its
-    /// place.
+    /// Whether the command writes the tasks' stdout and stderr to files. No other command can do
+    /// that on its behalf.
     pub has_stream_files: bool,
     /// The tasks that must succeed before some tasks of this run can start.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub predecessors: Vec<crate::TaskRange>,
-    /// What the tasks wait for, with selectors such as `here` resolved.
+    /// The tasks' dependencies, with selectors such as `here` resolved.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dependencies: Vec<TaskDependency>,
     /// The tasks and commands that this run depends on, directly or through other steps.
     pub earlier_steps: EarlierSteps,
     /// Whether the record stores the fingerprints of inputs. Records of earlier releases do not.
     pub has_fingerprints: bool,
-    /// Whether the command has no arguments, so that its only task owns all files.
+    /// Whether the command has no argument lists, so that all files belong to its only task.
     pub is_single: bool,
     /// The digest of the command without its arguments.
     pub command: u64,
-    /// The master's name; empty for an embedded federation.
+    /// The master's name; empty if the run started its own local master.
     pub master: String,
-    /// The number of tasks that an embedded federation may have started at once.
+    /// The number of task slots of the run's local workers.
     pub own_slots: u32,
     /// The submit key at the master.
     pub key: Option<SubmitKey>,
-    /// The most tasks that may run at once.
+    /// Maximum number of tasks that run at once.
     pub running_max: Option<u32>,
-    /// The digest of the variables, and of the options that no update can change.
+    /// The digest of the variables and of the options that `muster update` cannot change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fixed_options: Option<u64>,
     /// The hosts and sites at which the tasks must not run.
@@ -90,11 +94,11 @@ pub struct RunStart {
     pub description: Option<SubmitDescription>,
     /// The values that the arguments resolved to, if the master cannot store them for a retry.
     pub context: Option<SubmitContext>,
-    /// The digest of the rows, if they come from a file.
+    /// The digest of the argument rows, if they come from a file.
     pub table: Option<u64>,
 }
 
-/// The earlier steps of a run.
+/// The runs (*steps*) that a run depends on, directly or indirectly.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct EarlierSteps {
     /// The master's ids of the steps' tasks.
@@ -105,26 +109,26 @@ pub struct EarlierSteps {
     pub count: u32,
 }
 
-/// Returns the text that stands for a path or an argument in a record.
+/// Encodes a path or argument for a record.
 pub fn text_of(text: impl AsRef<std::ffi::OsStr>) -> String {
     os_text::encode(text.as_ref().as_encoded_bytes()).into_owned()
 }
 
-/// Returns the command with the recorded `words`, such as `muster run gzip ::: a` or `muster.map 'gzip {}'`.
-pub fn describe_command(words: &[String]) -> String {
-    let separator = if words.first().is_some_and(|command| command == "map") {
+/// Formats a recorded command line, such as `muster run gzip ::: a` or `muster.map 'gzip {}'`.
+pub fn describe_command(arguments: &[String]) -> String {
+    let separator = if arguments.first().is_some_and(|command| command == "map") {
         '.'
     } else {
         ' '
     };
     format!(
         "muster{separator}{}",
-        muster_proto::text::shell::quote_line(words)
+        muster_proto::text::shell::quote_line(arguments)
     )
 }
 
 impl RunStart {
-    /// Describes the run that this process begins.
+    /// Describes a run that this process starts now.
     pub fn now(job_log: Option<&Path>) -> RunStart {
         let job_log = job_log.and_then(|path| std::path::absolute(path).ok());
         let mut start = RunStart {
@@ -140,35 +144,36 @@ impl RunStart {
         let streams = ["/proc/self/fd/1", "/proc/self/fd/2"]
             .into_iter()
             .flat_map(fs::read_link);
-        let own = streams
+        let written_paths = streams
             .filter(|path| path.is_file())
             .chain(job_log)
             .chain(dirs::state());
-        start.own_files = own.map(|path| start.recorded_path(&path)).collect();
+        start.own_files = written_paths.map(|path| start.recorded_path(&path)).collect();
         start
     }
 
-    /// Converts a time in milliseconds since 1970 to the clock of the file system, which may be that
-    /// of a file server.
+    /// Converts a time in milliseconds since 1970 from this host's clock to the file system's,
+    /// which may be a file server's.
     pub fn by_file_clock(&self, ms: u64) -> u64 {
-        let ahead =
+        let skew_ms =
             self.file_time.0 * 1_000 + self.file_time.1 / 1_000_000 - self.started_ms as i64;
-        // A smaller lag is only the coarse clock of files, or a busy host.
-        ms.saturating_add_signed(if (-1_000..0).contains(&ahead) {
+        // Ignore a lag of up to a second, which comes from coarse file timestamps or a busy host.
+        ms.saturating_add_signed(if (-1_000..0).contains(&skew_ms) {
             0
         } else {
-            ahead
+            skew_ms
         })
     }
 
-    /// Returns whether tasks with these `shared` files can write to directories of this host.
+    /// Returns whether local directories must be scanned after the run, because tasks with these
+    /// `shared` files can write to them.
     pub fn needs_final_scan(&self, shared: &FileSet) -> bool {
         self.is_in_place
             || !shared.named.is_empty()
             || shared.inputs.values().any(|input| input.is_in_place)
     }
 
-    /// Returns whether this run has declared that it depends on a run of the command of `other`.
+    /// Returns whether this run depends on any run of `other`'s command.
     pub fn depends_on(&self, other: &RunStart) -> bool {
         self.earlier_steps.commands.contains(&other.command)
     }
@@ -176,10 +181,10 @@ impl RunStart {
     /// Converts a path in the run's command to the form used in the record.
     pub fn recorded_text(&self, path: &str) -> String {
         let path = normalize(path);
-        let inside = path
+        let relative_path = path
             .strip_prefix(&self.directory)
             .and_then(|rest| rest.strip_prefix('/'));
-        inside.map_or_else(|| path.clone(), str::to_owned)
+        relative_path.map_or_else(|| path.clone(), str::to_owned)
     }
 
     /// Returns whether the run is a call of `muster.map`.
@@ -247,8 +252,8 @@ pub enum RunEntry {
     Directory(u64, Listing),
     /// Files that all tasks name, and that were written while the tasks ran.
     Touched(Vec<TouchedFile>),
-    /// The directories of the tasks that have ended so far were examined, with these differences
-    /// from the snapshot at the start.
+    /// The directories of the tasks finished so far were scanned, and had these changes since the
+    /// start.
     Examined(DirectoryChanges),
     /// Release 0.5: the files that were modified while tasks without declared outputs ran in place.
     Undeclared(Vec<String>),
@@ -260,7 +265,7 @@ pub enum RunEntry {
     Exit(i32),
 }
 
-/// A task as it was submitted, with all that another command needs to receive its result.
+/// A task as it was submitted, with everything that another command needs to download its result.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlannedTask {
@@ -275,7 +280,7 @@ pub struct PlannedTask {
     /// The names and patterns of the outputs that the task returns if it succeeds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub outputs: Vec<String>,
-    /// The outputs that `muster.map` saves under another path: name and path.
+    /// The name and destination path of each output that `muster.map` renames.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub renamed_outputs: Vec<(String, String)>,
     /// The outputs that stay at the task's site.
@@ -294,26 +299,26 @@ pub struct PlannedTask {
     pub options: Option<u64>,
 }
 
-/// Outputs that could not be placed, and that no master keeps.
+/// Outputs that could not be written to their destinations, and that the master no longer stores.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct KeptOutputs {
     /// The task's encoded result, without its other outputs and its streams.
     pub result: Vec<u8>,
-    /// The path of each file, by its digest. It is empty if a site has the files.
+    /// The digest and local path of each file. Empty if the files are kept at a site.
     pub files: Vec<(Digest, String)>,
 }
 
 impl KeptOutputs {
-    /// Keeps some outputs of a result.
+    /// Records the outputs of `run_result` for which `is_kept` returns true.
     pub fn of(
-        ran: &RunResult,
+        run_result: &RunResult,
         files: Vec<(Digest, String)>,
         is_kept: impl Fn(&ReturnedFile) -> bool,
     ) -> KeptOutputs {
-        let (mut rest, mut result) = (ran.clone(), Vec::new());
-        (rest.stdout, rest.stderr) = Default::default();
-        rest.outputs.retain(is_kept);
-        muster_proto::tagged::append(&rest, &mut result);
+        let (mut stripped, mut result) = (run_result.clone(), Vec::new());
+        (stripped.stdout, stripped.stderr) = Default::default();
+        stripped.outputs.retain(is_kept);
+        muster_proto::tagged::append(&stripped, &mut result);
         KeptOutputs { result, files }
     }
 }
@@ -353,13 +358,13 @@ pub struct TaskEntry {
     /// All files that the task returned, or that were written in place while it ran.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub touched: Vec<TouchedFile>,
-    /// The outputs that the next resume has to place.
+    /// The outputs that the next resume must still write to their destinations.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept: Option<Box<KeptOutputs>>,
     /// Whether bash ran the command, although `command` shows `sh`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_in_bash: bool,
-    /// Whether release 0.4 has written this entry.
+    /// Whether the entry was converted from release 0.4.
     #[serde(skip)]
     pub is_converted: bool,
     /// Release 0.4: when the inputs were read, if their digest is unknown.
@@ -371,24 +376,24 @@ pub struct TaskEntry {
     /// Release 0.4: the shared files that have changed during the run.
     #[serde(skip_serializing)]
     pub logs: Vec<String>,
-    /// The path and content digest of the task's first outputs. A directory has digest 0.
+    /// The path and content digest of the task's outputs, up to a limit. A directory has digest 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered: Vec<(String, u64)>,
     /// The sizes of the leading entries of `delivered`, which are the files that Muster wrote.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered_bytes: Vec<u64>,
-    /// The task's first outputs in site storage.
+    /// The task's outputs in site storage, up to a limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stored: Vec<(DataPlace, FileRef)>,
 }
 
-/// Returns a recorded command line with the shell that runs it.
+/// Replaces a leading `sh` with `bash` in a recorded command line, if bash ran it.
 pub fn with_shell(command: &str, is_in_bash: bool) -> String {
     let script = command.strip_prefix("sh ").filter(|_| is_in_bash);
     script.map_or_else(|| command.to_owned(), |script| format!("bash {script}"))
 }
 
-/// Returns the part of a file's digest that records keep.
+/// Returns the first 64 bits of a file's digest, which is what records store.
 pub fn short_contents(digest: Digest) -> u64 {
     digest
         .0
@@ -396,7 +401,7 @@ pub fn short_contents(digest: Digest) -> u64 {
         .map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-/// A record that this command holds.
+/// A record that is open for appending.
 #[derive(Debug)]
 pub struct RecordWriter {
     /// The run number.
@@ -408,7 +413,7 @@ pub struct RecordWriter {
     reaches_outside: bool,
 }
 
-/// The record of any run.
+/// A record that is open for reading.
 #[derive(Debug)]
 pub struct RunRecord {
     /// The run number. Later runs have greater numbers.
@@ -417,7 +422,7 @@ pub struct RunRecord {
     /// Whether the run's command is still running.
     pub is_running: bool,
     path: PathBuf,
-    /// The bytes that were read.
+    /// The file offset of the next unread entry.
     offset: u64,
 }
 
@@ -429,8 +434,8 @@ impl RecordWriter {
     pub fn create(state: &Path, start: &RunStart) -> Result<RecordWriter, FileError> {
         let dir = state.join(RECORDS);
         dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
-        let earlier = run_numbers(state);
-        let mut number = earlier.last().map_or(1, |last| last + 1);
+        let existing_runs = run_numbers(state);
+        let mut number = existing_runs.last().map_or(1, |last| last + 1);
         let mut options = OpenOptions::new();
         options.append(true).create_new(true).mode(0o600);
         let writer = loop {
@@ -441,16 +446,16 @@ impl RecordWriter {
                 Err(source) => return Err(FileError::new(&path, source)),
             }
         };
-        // On a file system without locks, the run only seems to have ended.
+        // Ignore errors. Without file locking, other commands merely see the run as finished.
         writer.file.lock().ok();
         lines::append(&writer.file, &writer.path, std::slice::from_ref(start))?;
         run_index::add(state, &start.directory, writer.number)?;
-        remove_expired(state, &earlier, &writer.file);
+        remove_expired(state, &existing_runs, &writer.file);
         Ok(writer)
     }
 
-    /// Opens the record of an earlier command. If another command holds it, each write of either
-    /// still appends whole lines.
+    /// Opens an existing record for appending. This is safe even if another command has it open,
+    /// because each write appends whole lines.
     ///
     /// # Errors
     /// Fails if the record cannot be written.
@@ -473,7 +478,7 @@ impl RecordWriter {
 
     /// Removes the record.
     pub fn discard(&self) {
-        // If the removal fails, the record only lists tasks without an outcome.
+        // Ignore errors, because a leftover record lists only tasks without an outcome.
         snapshots::remove(&self.state, self.number);
         drop(fs::remove_file(&self.path));
     }
@@ -492,20 +497,21 @@ impl RecordWriter {
 }
 
 impl RunRecord {
-    /// Opens the record of a run; `None` if there is none, or if its first line is not written.
+    /// Opens the record of a run. Returns `None` if it does not exist or its first line is
+    /// incomplete.
     ///
     /// # Errors
     /// Fails if the record cannot be read.
     pub fn open(state: &Path, number: u64) -> Result<Option<RunRecord>, FileError> {
         let path = record_path(state, number);
-        let failed = |source| FileError::new(&path, source);
+        let to_error = |source| FileError::new(&path, source);
         let file = match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(failed)?,
+            opened => opened.map_err(to_error)?,
         };
         let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
-        let (mut rest, mut line) = (BufReader::new(file), Vec::new());
-        rest.read_until(b'\n', &mut line).map_err(failed)?;
+        let (mut reader, mut line) = (BufReader::new(file), Vec::new());
+        reader.read_until(b'\n', &mut line).map_err(to_error)?;
         Ok(serde_json::from_slice(&line).ok().map(|start| RunRecord {
             number,
             start,
@@ -522,16 +528,16 @@ impl RunRecord {
     /// Returns whether the record's last entry is exit status 0, without reading other entries.
     pub fn has_succeeded(&self) -> bool {
         const SUCCESS: &[u8] = b"\n{\"exit\":0}\n";
-        let (Ok(file), mut end) = (File::open(&self.path), [0; SUCCESS.len()]) else {
+        let (Ok(file), mut tail) = (File::open(&self.path), [0; SUCCESS.len()]) else {
             return false;
         };
-        let at = file
+        let offset = file
             .metadata()
-            .map(|metadata| metadata.len().saturating_sub(end.len() as u64));
-        at.and_then(|at| file.read_exact_at(&mut end, at)).is_ok() && end == SUCCESS
+            .map(|metadata| metadata.len().saturating_sub(tail.len() as u64));
+        offset.and_then(|offset| file.read_exact_at(&mut tail, offset)).is_ok() && tail == SUCCESS
     }
 
-    /// Returns the task ends that match, in the order in which they were recorded.
+    /// Returns the finished tasks that satisfy `matches`, in recorded order.
     ///
     /// # Errors
     /// Fails if the record cannot be read.
@@ -539,15 +545,15 @@ impl RunRecord {
         &mut self,
         matches: &dyn Fn(&TaskEntry) -> bool,
     ) -> Result<Vec<TaskEntry>, FileError> {
-        let mut ends = Vec::new();
+        let mut task_entries = Vec::new();
         self.read_entries(&mut |entry| {
-            if let RunEntry::Task(end) = entry
-                && matches(&end)
+            if let RunEntry::Task(task_entry) = entry
+                && matches(&task_entry)
             {
-                ends.push(end);
+                task_entries.push(task_entry);
             }
         })?;
-        Ok(ends)
+        Ok(task_entries)
     }
 
     /// Visits the entries that were added since the last call.
@@ -563,8 +569,8 @@ impl RunRecord {
             return Err(FileError::new(&self.path, io::Error::other(reason)));
         }
         self.offset = lines::read(&self.path, self.offset, &mut |mut entry| {
-            if let RunEntry::Task(end) = &mut entry {
-                legacy::convert_end(&self.start, end);
+            if let RunEntry::Task(task_entry) = &mut entry {
+                legacy::convert_end(&self.start, task_entry);
             }
             visit(entry);
         })?;
@@ -590,8 +596,8 @@ pub(super) fn numbered_entries(dir: &Path) -> Vec<u64> {
     numbers
 }
 
-/// Removes the oldest records, and stops at the first record that has not expired, so that no
-/// outcome outlives a later outcome.
+/// Removes expired records, oldest first. Stops at the first unexpired record, so that a task's
+/// newer outcome is never deleted while an older one remains.
 fn remove_expired(state: &Path, numbers: &[u64], newest: &File) {
     let modified = |file: &File| {
         file.metadata()
@@ -608,7 +614,7 @@ fn remove_expired(state: &Path, numbers: &[u64], newest: &File) {
             run_index::remove(state, &record.start.directory, number);
         }
         snapshots::remove(state, number);
-        // Another command may remove it at the same time.
+        // Ignore errors, because another command may be removing it too.
         drop(fs::remove_file(record_path(state, number)));
     }
 }
@@ -617,7 +623,7 @@ fn remove_expired(state: &Path, numbers: &[u64], newest: &File) {
 pub const RECORD_VERSION: u32 = 1;
 /// The directory of the records, below the state directory.
 pub(super) const RECORDS: &str = "records";
-/// The time that a record stays after its last entry.
+/// How long a record is kept after its last entry.
 const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[cfg(test)]
@@ -634,18 +640,18 @@ mod tests {
         let mut first = create();
         first.add(&[RunEntry::Exit(3)]).unwrap();
         first.file.write_all(b"{\"task\":{\"num").unwrap();
-        let written = first.file.metadata().unwrap();
+        let metadata = first.file.metadata().unwrap();
         first
             .file
-            .set_modified(written.modified().unwrap() - 2 * LIFETIME)
+            .set_modified(metadata.modified().unwrap() - 2 * LIFETIME)
             .unwrap();
 
-        let mut read = RunRecord::open(state.path(), 1).unwrap().unwrap();
-        assert!(read.is_running);
+        let mut record = RunRecord::open(state.path(), 1).unwrap().unwrap();
+        assert!(record.is_running);
         let mut entries = Vec::new();
-        read.read_entries(&mut |entry| entries.push(entry)).unwrap();
+        record.read_entries(&mut |entry| entries.push(entry)).unwrap();
         assert!(matches!(entries[..], [RunEntry::Exit(3)]));
-        assert_eq!(written.permissions().mode() & 0o077, 0);
+        assert_eq!(metadata.permissions().mode() & 0o077, 0);
 
         create();
         assert_eq!(

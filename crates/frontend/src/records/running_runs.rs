@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::records::dirs;
 
-/// A running `muster run` with a federation of its own.
+/// An active `muster run` that has started its own master and workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunningRun {
     /// The name by which commands refer to the run: `run-` and its process id.
@@ -18,7 +18,7 @@ pub struct RunningRun {
     pub address: SocketAddr,
 }
 
-/// Lists the user's active runs on this host, by name.
+/// Lists the user's active runs on this host, sorted by name.
 pub fn running_runs() -> Vec<RunningRun> {
     let runs = dirs::command_dirs().filter_map(|dir| find_run(&dir));
     let mut runs: Vec<RunningRun> = runs.collect();
@@ -26,15 +26,16 @@ pub fn running_runs() -> Vec<RunningRun> {
     runs
 }
 
-/// Returns the run whose files are in `dir`, if it is alive.
+/// Returns the run that owns the scratch directory `dir` (named `TIME-PID-N`), if its process is
+/// alive.
 fn find_run(dir: &Path) -> Option<RunningRun> {
     let mut parts = dir.file_name()?.to_str()?.split('-');
-    let process: u32 = parts.nth(1)?.parse().ok()?;
+    let pid: u32 = parts.nth(1)?.parse().ok()?;
     let federation = dir.join("federation");
     let port = fs::read_to_string(federation.join("master.port")).ok()?;
-    let is_alive = Path::new("/proc").join(process.to_string()).exists();
+    let is_alive = Path::new("/proc").join(pid.to_string()).exists();
     is_alive.then_some(RunningRun {
-        name: format!("run-{process}"),
+        name: format!("run-{pid}"),
         keys: federation.join("keys"),
         address: SocketAddr::from(([127, 0, 0, 1], port.trim().parse().ok()?)),
     })

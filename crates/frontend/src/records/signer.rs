@@ -1,8 +1,8 @@
 //! Signs the data that this computer stores at a master, and verifies the data when it is read
 //! back.
 //!
-//! A master is not trusted with the user's files. So a path or a command line that it returns is
-//! used only if this computer has written it.
+//! A master is not trusted with the user's files, so a path or command line that it returns is used
+//! only if this computer signed it.
 
 use std::fs;
 use std::io::{self, Write};
@@ -19,7 +19,7 @@ use crate::FileError;
 use crate::describe::sandbox_path::local_path;
 use crate::records::dirs;
 
-/// The secret of this computer's state directory.
+/// The signing key, which is stored in this computer's state directory.
 #[derive(Clone)]
 pub struct Signer([u8; blake3::KEY_LEN]);
 
@@ -35,11 +35,11 @@ impl Signer {
         let dir = dirs::state()?.join("submitted");
         let create = || {
             dirs::create_private(&dir)?;
-            let mut draft = NamedTempFile::new_in(&dir)?;
-            draft.write_all(&random::<{ blake3::KEY_LEN }>()?)?;
-            draft.as_file().sync_all()?;
-            // If two commands race, the first secret wins.
-            draft.persist_noclobber(dir.join(FILE_NAME)).ok();
+            let mut temp_file = NamedTempFile::new_in(&dir)?;
+            temp_file.write_all(&random::<{ blake3::KEY_LEN }>()?)?;
+            temp_file.as_file().sync_all()?;
+            // Never overwrite: if two commands race, both use the secret that was written first.
+            temp_file.persist_noclobber(dir.join(FILE_NAME)).ok();
             Signer::read().ok_or(io::Error::from(io::ErrorKind::InvalidData))
         };
         Ok(create().map_err(|source| FileError::new(dir.join(FILE_NAME), source))?)
@@ -56,13 +56,13 @@ impl Signer {
         [&self.sign(&[b"note", bytes]).0, bytes].concat()
     }
 
-    /// Returns the bytes that this computer has sealed.
+    /// Verifies the result of `seal`, and returns the original bytes if this computer signed them.
     pub fn unseal<'a>(&self, sealed: &'a [u8]) -> Option<&'a [u8]> {
         let (signature, bytes) = sealed.split_first_chunk()?;
         (self.sign(&[b"note", bytes]) == Signature(*signature)).then_some(bytes)
     }
 
-    /// Returns the output directory `path`, given in the working directory `base`.
+    /// Signs the output directory `path`, which is relative to the working directory `base`.
     pub fn output_dir(&self, base: &Path, path: String) -> Arc<OutputDir> {
         let base = os_text::encode(base.as_os_str().as_encoded_bytes()).into_owned();
         let signature = self.sign(&[b"dir", base.as_bytes(), path.as_bytes()]);
@@ -73,7 +73,7 @@ impl Signer {
         })
     }
 
-    /// Returns whether this computer has made an output directory.
+    /// Returns whether this computer signed `dir`.
     pub fn has_signed(&self, dir: &OutputDir) -> bool {
         self.sign(&[b"dir", dir.base.as_bytes(), dir.path.as_bytes()]) == dir.signature
     }
@@ -104,16 +104,16 @@ pub fn locate(dir: &OutputDir, signer: Option<&Signer>) -> Option<PathBuf> {
     if signer.is_some_and(|signer| signer.has_signed(dir)) {
         return Some(local_path(&dir.base).join(path));
     }
-    let is_below = |part| matches!(part, Component::Normal(_) | Component::CurDir);
+    let stays_inside = |part| matches!(part, Component::Normal(_) | Component::CurDir);
     path.components()
-        .all(is_below)
+        .all(stays_inside)
         .then(|| Path::new(".").join(&path))
 }
 
 /// Generates a random key for a new submit.
 ///
 /// # Errors
-/// Fails if the system has no random numbers.
+/// Fails if the system's random number generator fails.
 pub fn random_key() -> io::Result<SubmitKey> {
     random().map(SubmitKey)
 }
@@ -132,15 +132,15 @@ mod tests {
 
     #[test]
     fn only_the_signing_computer_uses_a_path_outside_the_current_directory() {
-        let (own, other) = (Signer([1; 32]), Signer([2; 32]));
-        for (path, here, elsewhere) in [
+        let (signer, other_signer) = (Signer([1; 32]), Signer([2; 32]));
+        for (path, trusted_path, untrusted_path) in [
             ("out/1", "/data/out/1", Some("./out/1")),
             ("../out", "/data/../out", None),
             ("/data", "/data", None),
         ] {
-            let dir = own.output_dir(Path::new("/data"), path.to_owned());
-            assert_eq!(locate(&dir, Some(&own)), Some(here.into()));
-            assert_eq!(locate(&dir, Some(&other)), elsewhere.map(PathBuf::from));
+            let dir = signer.output_dir(Path::new("/data"), path.to_owned());
+            assert_eq!(locate(&dir, Some(&signer)), Some(trusted_path.into()));
+            assert_eq!(locate(&dir, Some(&other_signer)), untrusted_path.map(PathBuf::from));
             let path = "/etc".to_owned();
             assert_eq!(
                 locate(
@@ -148,14 +148,14 @@ mod tests {
                         path,
                         ..OutputDir::clone(&dir)
                     },
-                    Some(&own)
+                    Some(&signer)
                 ),
                 None
             );
         }
-        let sealed = own.seal(b"line");
+        let sealed = signer.seal(b"line");
         assert_eq!(
-            [own.unseal(&sealed), other.unseal(&sealed)],
+            [signer.unseal(&sealed), other_signer.unseal(&sealed)],
             [Some(&b"line"[..]), None]
         );
     }

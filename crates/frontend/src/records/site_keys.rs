@@ -1,7 +1,8 @@
 //! The keys of the sites that `muster site add` has set up in this account.
 //!
-//! Each site has its keys in `sites/SITE/keys` of the state directory, so sites and the account's
-//! own federation can share a home directory. A process selects one site, or none, when it starts.
+//! Each site has its keys in `sites/SITE/keys` below the state directory, separate from the
+//! account's own keys, so that they can share a home directory. A process selects at most one site
+//! when it starts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +26,7 @@ pub struct SiteKeys {
     pub root: PathBuf,
 }
 
-/// What commands need to know to choose between sites.
+/// The details that commands use to choose between sites.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct SiteDescription {
     /// The login node on which the site was set up.
@@ -54,7 +55,7 @@ impl SiteKeys {
             .filter(|site| site.dir().join("identity.pem").exists())
     }
 
-    /// Returns the site that owns a key directory, if a site does.
+    /// Returns the site whose key directory is `keys`, if any.
     pub fn owning(keys: &Path) -> Option<SiteKeys> {
         SiteKeys::named(keys.parent()?.file_name()?.to_str()?)
             .ok()
@@ -76,12 +77,12 @@ impl SiteKeys {
         SELECTED.get_or_init(|| self);
     }
 
-    /// Returns whether the site has joined with this role.
+    /// Returns whether the site has a certificate for `role`.
     pub fn has_role(&self, role: Role) -> bool {
         joined::host(Some(&self.dir())).is_some_and(|host| {
             host.roles()
                 .iter()
-                .any(|own| own.credentials.peer().role == role)
+                .any(|membership| membership.credentials.peer().role == role)
         })
     }
 
@@ -104,7 +105,7 @@ pub fn selected() -> Option<&'static SiteKeys> {
     SELECTED.get()
 }
 
-/// Returns the sites that have their own keys, starting with the sites of this host.
+/// Returns the sites that have their own keys, starting with those set up on this host.
 pub fn all() -> Vec<SiteKeys> {
     let entries = dirs::state()
         .ok()
@@ -129,32 +130,32 @@ pub fn all() -> Vec<SiteKeys> {
 /// Returns the site whose keys a client of this project needs, or `None` for the account's keys.
 pub fn for_project(project: Option<&str>) -> Option<SiteKeys> {
     let sites = all();
-    let named = sites
+    let project_site = sites
         .iter()
         .find(|site| project.is_some_and(|project| site.has_project(project)));
-    let (site, own_dir) = (named.or(sites.first())?, dirs::keys().ok()?);
+    let (site, account_dir) = (project_site.or(sites.first())?, dirs::keys().ok()?);
     if !account_has_keys() {
         return Some(site.clone());
     }
-    let own = Keys::open(&own_dir).ok()?;
-    let is_own_master = |dir: PathBuf| federation_in(&dir).as_deref() == Some(own.federation());
-    let runs_own_master = projects_here()
+    let account_keys = Keys::open(&account_dir).ok()?;
+    let is_account_master = |dir: PathBuf| federation_in(&dir).as_deref() == Some(account_keys.federation());
+    let runs_account_master = projects_here()
         .ok()?
         .iter()
         .filter(|name| project.is_none_or(|project| project == *name))
         .filter_map(|name| state_dir_here(name))
-        .any(is_own_master);
-    let may_be_own = matches!(own, Keys::Joined(_))
+        .any(is_account_master);
+    let account_may_reach_project = matches!(account_keys, Keys::Joined(_))
         || joined::catalog(None).is_some()
         || project.is_some_and(|name| {
             name.contains(':')
-                || dirs::state().is_ok_and(|state| is_own_master(state.join("masters").join(name)))
+                || dirs::state().is_ok_and(|state| is_account_master(state.join("masters").join(name)))
         });
-    let is_same_federation = federation_in(&site.dir()).as_deref() == Some(own.federation());
-    let uses_own = runs_own_master
-        || is_same_federation && own.person().is_some()
-        || may_be_own && named.is_none();
-    (!uses_own).then(|| site.clone())
+    let is_same_federation = federation_in(&site.dir()).as_deref() == Some(account_keys.federation());
+    let uses_account_keys = runs_account_master
+        || is_same_federation && account_keys.person().is_some()
+        || account_may_reach_project && project_site.is_none();
+    (!uses_account_keys).then(|| site.clone())
 }
 
 /// Returns whether the account has created or joined a federation itself.

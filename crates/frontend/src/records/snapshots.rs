@@ -1,11 +1,11 @@
-//! Snapshots of the directory of an in-place run, including its hidden files.
+//! Snapshots of the working directory of an `--in-place` run, including hidden files.
 //!
 //! Muster cannot see which files a program opens. With a snapshot from the start of a run and the
-//! differences at its end, a resume can at least name the files that have changed. No file is read:
-//! a snapshot has a stamp of each file's size and modification time.
+//! differences at its end, a resume can at least list the files that have changed. No file is read:
+//! a snapshot holds a *stamp* for each file, a hash of its size and modification time.
 //!
-//! The snapshots at the start are large and rarely needed, so they are in `records/snapshots/RUN`.
-//! The differences are in the run's record.
+//! The initial snapshots are large and rarely needed, so they are stored separately, in
+//! `records/snapshots/RUN`. The differences are in the run's record.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
@@ -26,7 +26,7 @@ use crate::receive::result_places::FileTime;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DirectoryChanges {
-    /// The start of the retry, if these are the changes during a retry.
+    /// The start time of the retry, or `None` for the original run.
     pub read_at: Option<FileTime>,
     /// Files that did not exist at the start.
     pub added: Listing,
@@ -53,11 +53,11 @@ enum SnapshotLine {
 pub(crate) fn write_start(state: &Path, part: RunPart, start: &RunStart) -> Result<(), FileError> {
     let files = list(start)
         .into_iter()
-        .map(|(path, found)| (path, stamp(&found)));
+        .map(|(path, metadata)| (path, stamp(&metadata)));
     append(state, part, SnapshotLine::Start(files.collect()))
 }
 
-/// Records that the user has been told of these changes during a run.
+/// Records that the changes to `paths` have been reported to the user.
 pub(crate) fn mark_reported(
     state: &Path,
     part: RunPart,
@@ -92,28 +92,28 @@ pub(super) fn remove(state: &Path, run: u64) {
 
 /// Lists the regular files in the directory of a run, except Muster's own files.
 pub(crate) fn list(start: &RunStart) -> Vec<(String, Metadata)> {
-    let own_dirs = dirs::keys()
+    let muster_dirs = dirs::keys()
         .into_iter()
         .chain(dirs::data())
         .chain(dirs::command_dirs());
-    let own = own_dirs
+    let muster_paths = muster_dirs
         .map(|dir| start.recorded_path(&dir))
         .chain(start.own_files.iter().cloned());
-    let own = BTreeSet::from_iter(own);
-    let is_own = |path: &str| {
-        own.contains(path)
+    let muster_paths = BTreeSet::from_iter(muster_paths);
+    let is_muster_file = |path: &str| {
+        muster_paths.contains(path)
             || path
                 .rsplit('/')
                 .next()
                 .is_some_and(|name| name.starts_with(".muster"))
     };
-    let mut files = fingerprint::files_below(&start.locate(""), NAMED_ENTRIES_MAX, &is_own).files;
-    files.retain(|(_, found)| found.is_file());
+    let mut files = fingerprint::files_below(&start.locate(""), NAMED_ENTRIES_MAX, &is_muster_file).files;
+    files.retain(|(_, metadata)| metadata.is_file());
     files
 }
 
-pub(crate) fn stamp(found: &Metadata) -> u64 {
-    short_digest(&(found.len(), found.mtime(), found.mtime_nsec()))
+pub(crate) fn stamp(metadata: &Metadata) -> u64 {
+    short_digest(&(metadata.len(), metadata.mtime(), metadata.mtime_nsec()))
 }
 
 /// Returns the stamp of the file at `path`, or [`MISSING`].

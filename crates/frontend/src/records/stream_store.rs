@@ -30,7 +30,7 @@ pub struct StreamPlace {
 pub struct StreamWriter {
     dir: PathBuf,
     bytes_max: u64,
-    /// The open segments of successful tasks and of the others.
+    /// The open segments for successful and for unsuccessful tasks.
     segments: [Option<Segment>; 2],
 }
 
@@ -42,7 +42,7 @@ struct Segment {
 }
 
 impl StreamWriter {
-    /// Writes below the directory `state`.
+    /// Creates a writer for the state directory `state`.
     pub fn new(state: &Path) -> StreamWriter {
         StreamWriter {
             dir: state.join(STREAMS),
@@ -60,37 +60,38 @@ impl StreamWriter {
         streams: &TaskStreams,
         has_succeeded: bool,
     ) -> io::Result<Option<StreamPlace>> {
-        let (mut bytes, stdout) = streams.stdout.read_end(STREAM_BYTES_MAX)?;
-        let (rest, stderr) = streams.stderr.read_end(STREAM_BYTES_MAX)?;
-        bytes.extend(rest);
+        let (mut bytes, stdout_len) = streams.stdout.read_end(STREAM_BYTES_MAX)?;
+        let (stderr_tail, stderr_len) = streams.stderr.read_end(STREAM_BYTES_MAX)?;
+        bytes.extend(stderr_tail);
         if bytes.is_empty() {
             return Ok(None);
         }
-        let (kind, room) = (usize::from(!has_succeeded), self.bytes_max / SEGMENTS);
-        // After an error the length of the segment is unknown, so it is not used again.
-        let open = self.segments[kind]
+        let (kind, segment_bytes_max) = (usize::from(!has_succeeded), self.bytes_max / SEGMENTS);
+        // Take the segment out while writing, so that it is not reused after an error leaves its
+        // length unknown.
+        let current = self.segments[kind]
             .take()
-            .filter(|segment| segment.bytes + bytes.len() as u64 <= room);
-        let mut segment = open.map_or_else(|| self.begin_segment(ENDINGS[kind]), Ok)?;
+            .filter(|segment| segment.bytes + bytes.len() as u64 <= segment_bytes_max);
+        let mut segment = current.map_or_else(|| self.begin_segment(ENDINGS[kind]), Ok)?;
         segment.file.write_all(&bytes)?;
-        let place = StreamPlace {
+        let location = StreamPlace {
             segment: segment.name.clone(),
             offset: segment.bytes,
-            written: [stdout, stderr],
+            written: [stdout_len, stderr_len],
         };
         segment.bytes += bytes.len() as u64;
         self.segments[kind] = Some(segment);
-        Ok(Some(place))
+        Ok(Some(location))
     }
 
-    fn begin_segment(&self, ending: &str) -> io::Result<Segment> {
+    fn begin_segment(&self, suffix: &str) -> io::Result<Segment> {
         dirs::create_private(&self.dir)?;
         self.make_room()?;
         let mut options = OpenOptions::new();
         options.append(true).create_new(true).mode(0o600);
         let mut ms = wall_ms();
         loop {
-            let name = format!("{ms:015}{ending}");
+            let name = format!("{ms:015}{suffix}");
             match options.open(self.dir.join(&name)) {
                 Ok(file) => {
                     return Ok(Segment {
@@ -105,7 +106,7 @@ impl StreamWriter {
         }
     }
 
-    /// Removes segments until two full ones fit the budget.
+    /// Deletes old segments until two more full segments fit within `bytes_max`.
     fn make_room(&self) -> io::Result<()> {
         let entries = fs::read_dir(&self.dir)?.flatten().filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
@@ -119,7 +120,7 @@ impl StreamWriter {
             if total + 2 * self.bytes_max / SEGMENTS <= self.bytes_max {
                 break;
             }
-            // Another command may remove it at the same time.
+            // Ignore errors, because another command may be removing it too.
             drop(fs::remove_file(self.dir.join(name)));
             total -= bytes;
         }
@@ -128,7 +129,8 @@ impl StreamWriter {
 }
 
 impl StreamPlace {
-    /// Reads what is kept of standard output and of standard error; none if that was removed.
+    /// Reads the stored tails of stdout and stderr. Returns `None` if their segment has been
+    /// deleted.
     pub fn read(&self, state: &Path) -> Option<[Vec<u8>; 2]> {
         let file = File::open(state.join(STREAMS).join(&self.segment)).ok()?;
         let [stdout, stderr] = self
@@ -141,9 +143,9 @@ impl StreamPlace {
     }
 }
 
-/// The bytes that are kept of the end of each stream.
+/// Maximum number of bytes kept from the end of each stream.
 pub const STREAM_BYTES_MAX: u64 = 64 << 10;
-/// The bytes that are kept of all streams.
+/// Maximum total size of all stored streams.
 pub const STREAMS_BYTES_MAX: u64 = 256 << 20;
 /// The number of full segments that fit in `STREAMS_BYTES_MAX`.
 const SEGMENTS: u64 = 64;

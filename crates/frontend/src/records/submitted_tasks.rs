@@ -1,7 +1,10 @@
-//! The index of the records for one master: which run each of its task numbers belongs to.
+//! A per-master index that maps task ids to this computer's run records.
 //!
 //! The index also holds data that belongs to no single run: the master's names, the order of the
-//! commands, and what `wait` has reported. The file is `records/masters/ID`.
+//! commands, and what `muster wait` has reported. The file is `records/masters/ID`.
+//!
+//! Ids are stored with their *incarnation*, the start of the master that issued them, because a
+//! master that is restored from a backup may lose tasks.
 
 mod history;
 
@@ -34,24 +37,24 @@ pub use history::{SubmitHistory, UnreportedLosses};
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum IndexEntry {
-    /// The master has had these names at this time.
+    /// The names by which the master was reached at this time.
     Names(FileTime, Vec<String>),
     Command(LastSubmit),
-    /// The exit code of a `wait all`, and whether it has seen all tasks end.
+    /// The exit code of a `muster wait all`, and whether all tasks had ended.
     Waited(u8, bool),
     /// Tasks that were resubmitted to a master that does not store submits.
     Retried(Vec<TaskIdentity>),
     Part(Part),
-    /// The user knows how the tasks of these ranges have ended, or that they are lost.
+    /// The user has been told the outcomes of these tasks, or that they are lost.
     Reported(Incarnation, Vec<TaskRange>),
-    /// Outputs of these tasks could not be placed. The master keeps them, unless an earlier
-    /// release has moved them to this directory.
+    /// Outputs of these tasks could not be written. The master keeps them, unless an earlier
+    /// release moved them to the given directory.
     Unplaced(Vec<TaskIdentity>, String),
-    /// Tasks that are rows of a recorded run.
+    /// Maps tasks to their rows in a recorded run.
     InRun(Incarnation, RunPart, Vec<RowRun>),
 }
 
-/// The recorded run that some tasks belong to.
+/// The original submit or one retry of a recorded run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RunPart {
     /// The run number.
@@ -83,7 +86,7 @@ pub(super) struct Part {
     pub description: Arc<SubmitDescription>,
 }
 
-/// What a wait needs to know of a submit, beside its output directories.
+/// What `muster wait` needs to know about a submit, besides its output directories.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SubmitDescription {
     pub category: String,
@@ -106,17 +109,17 @@ pub struct SubmitDescription {
     pub environment: crate::receive::notes::ExpectedEnvironment,
 }
 
-/// The run of a task, and the task's number there.
+/// A task's run, and its number in that run.
 pub type RunPlace = (RunPart, u64);
 
-/// The outputs of a submit that have wildcards. They may have placeholders too.
+/// The outputs of a submit that contain wildcards. They may contain placeholders too.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OutputPatterns {
     /// The patterns that a successful task's files should match.
     pub on_success: Vec<String>,
     /// The patterns that a failed task's files should match.
     pub on_failure: Vec<String>,
-    /// The directory of tasks that run in place.
+    /// The working directory, if the tasks run with `--in-place`.
     pub in_place: Option<String>,
 }
 
@@ -138,7 +141,7 @@ impl OutputPatterns {
                 .settings
                 .in_place
                 .as_ref()
-                .map(|place| place.directory.clone()),
+                .map(|settings| settings.directory.clone()),
         }
     }
 }
@@ -189,15 +192,16 @@ impl SubmitRecorder {
         }
     }
 
-    /// Makes commands that receive a result wait until its output directory is recorded, or until
-    /// the recorder is dropped.
+    /// Locks the index until the recorder is dropped, so that other commands wait for a task's
+    /// output directory to be recorded before they download its result.
     pub fn hold_results(&self) {
-        // On a file system without locks, an early result goes to the receiving command's
+        // Ignore errors. Without file locking, an early result just goes to the receiving command's
         // directory.
         self.file.lock_shared().ok();
     }
 
-    /// Adds tasks that `client` has submitted. `output_dir` gives a directory for all or for none.
+    /// Records tasks that `client` has submitted. `output_dir` must return a directory either for
+    /// every task or for none.
     ///
     /// # Errors
     /// Fails if the state directory cannot be written.
@@ -245,14 +249,14 @@ pub struct SubmittedTasks {
     pub(super) commands: Vec<LastSubmit>,
     pub(super) last_wait: Option<(u8, bool)>,
     path: PathBuf,
-    /// The bytes of the file that were read.
+    /// The file offset of the next unread entry.
     offset: u64,
     /// The time at which each name of the master was last used.
     names: BTreeMap<String, FileTime>,
-    /// By incarnation and first task.
+    /// The submitted task ranges, keyed by incarnation and first task.
     parts: BTreeMap<(Incarnation, TaskId), Part>,
     reported: BTreeMap<Incarnation, TaskSet>,
-    /// The run of consecutive tasks, by incarnation and first task.
+    /// The run that each task range belongs to, keyed by incarnation and first task.
     in_runs: BTreeMap<(Incarnation, TaskId), (RunPart, RowRun)>,
     unplaced: Vec<(Vec<TaskIdentity>, String)>,
     retried: Vec<TaskIdentity>,
@@ -276,21 +280,21 @@ impl SubmittedTasks {
         Ok(tasks)
     }
 
-    /// Reads the tasks of the masters that have had a name, the latest master first.
+    /// Reads the indexes of all masters that have been called `name`, most recent first.
     pub(super) fn of_name(name: &str) -> Result<Vec<SubmittedTasks>, CommandError> {
-        let (earlier, mut all) = (legacy::masters_of(name), Vec::new());
+        let (legacy_masters, mut indexes) = (legacy::masters_of(name), Vec::new());
         let files = fs::read_dir(index_dir()?).into_iter().flatten().flatten();
         let ids = files.filter_map(|file| u64::from_str_radix(file.file_name().to_str()?, 16).ok());
-        for master in BTreeSet::from_iter(ids.map(MasterId).chain(earlier.iter().copied())) {
+        for master in BTreeSet::from_iter(ids.map(MasterId).chain(legacy_masters.iter().copied())) {
             let index = SubmittedTasks::read(master)?;
-            let age = (
+            let recency = (
                 index.names.get(name).copied(),
-                earlier.iter().rposition(|known| *known == master),
+                legacy_masters.iter().rposition(|legacy_master| *legacy_master == master),
             );
-            all.extend((age != (None, None)).then_some((age, index)));
+            indexes.extend((recency != (None, None)).then_some((recency, index)));
         }
-        all.sort_by_key(|(age, _)| *age);
-        Ok(all
+        indexes.sort_by_key(|(recency, _)| *recency);
+        Ok(indexes
             .into_iter()
             .rev()
             .take(MASTERS_OF_NAME_MAX)
@@ -298,26 +302,27 @@ impl SubmittedTasks {
             .collect())
     }
 
-    /// Notes that outputs of these tasks could not be placed.
+    /// Records that outputs of these tasks could not be written.
     pub fn note_unplaced(&self, tasks: Vec<TaskIdentity>) {
-        // Without the entry, `wait` and a resume still place them. Only `retry` does not.
+        // Ignore errors. Only `muster retry` needs the entry; `wait` and a resume write the outputs
+        // without it.
         append_to_index(self.master, &[IndexEntry::Unplaced(tasks, String::new())]).ok();
     }
 
     /// Returns the `tasks` whose outputs could not be written at some point. The string is the
     /// directory to which an earlier release moved the outputs, and is otherwise empty.
     pub fn unplaced(&self, client: &Client, tasks: &TaskSet) -> Vec<(TaskSet, &str)> {
-        let found = self.unplaced.iter().map(|(unplaced, dir)| {
-            let meant = still_at(client, unplaced).filter(|task| tasks.contains(*task));
+        let groups = self.unplaced.iter().map(|(unplaced, dir)| {
+            let selected = still_at(client, unplaced).filter(|task| tasks.contains(*task));
             (
-                TaskSet::from_iter(meant.map(|task| (task, task))),
+                TaskSet::from_iter(selected.map(|task| (task, task))),
                 dir.as_str(),
             )
         });
-        found.filter(|(tasks, _)| !tasks.is_empty()).collect()
+        groups.filter(|(tasks, _)| !tasks.is_empty()).collect()
     }
 
-    /// Notes tasks that were submitted again at a master which does not remember that.
+    /// Records retried tasks, for a master that does not remember retries itself.
     ///
     /// # Errors
     /// Fails if the state directory cannot be written.
@@ -331,7 +336,8 @@ impl SubmittedTasks {
         still_at(client, &self.retried).collect()
     }
 
-    /// Notes that the user has the outcomes of `tasks`, so that a restore does not lose them.
+    /// Records that the user has the outcomes of `tasks`, so that they are not reported as lost
+    /// after a restore.
     pub fn note_received(&self, client: &Client, tasks: &TaskSet) {
         let mut by_incarnation: BTreeMap<Incarnation, Vec<TaskRange>> = BTreeMap::new();
         for issued in tasks
@@ -380,19 +386,19 @@ impl SubmittedTasks {
             .map(local_path)
     }
 
-    /// Returns a task's recorded run, and the number of the task there.
+    /// Returns a task's recorded run, and its number in that run.
     pub fn place_in_run(&self, client: &Client, task: TaskId) -> Option<(RunPart, u64)> {
         let incarnation = client.identify(task)?.incarnation;
-        let ((found, _), (run, rows)) = self.in_runs.range(..=(incarnation, task)).next_back()?;
+        let ((entry_incarnation, _), (run, rows)) = self.in_runs.range(..=(incarnation, task)).next_back()?;
         Some((
             *run,
-            rows.row_of(task).filter(|_| *found == incarnation)? + 1,
+            rows.row_of(task).filter(|_| *entry_incarnation == incarnation)? + 1,
         ))
     }
 
-    /// Returns the tasks of a recorded run, repeats included, in the order of their numbers.
+    /// Returns the tasks of a recorded run, including retries, sorted by id.
     pub fn tasks_of_run(&self, client: &Client, run: u64) -> Vec<RowRun> {
-        let found = self
+        let entries = self
             .in_runs
             .iter()
             .filter(|((incarnation, first), (part, _))| {
@@ -401,18 +407,18 @@ impl SubmittedTasks {
                         .identify(*first)
                         .is_some_and(|identity| identity.incarnation == *incarnation)
             });
-        let mut rows = Vec::from_iter(found.map(|(_, (_, rows))| *rows));
+        let mut rows = Vec::from_iter(entries.map(|(_, (_, rows))| *rows));
         rows.sort_by_key(|rows| rows.first);
         rows
     }
 
-    /// Returns the last task of each row of these runs, by the run and the number there.
+    /// Returns the latest task for each row of `runs`, keyed by run and task number.
     pub fn last_tasks(
         &self,
         client: &Client,
         runs: &BTreeSet<u64>,
     ) -> BTreeMap<(u64, u64), (TaskId, RunPart)> {
-        let mut found = BTreeMap::new();
+        let mut latest_tasks = BTreeMap::new();
         for ((incarnation, _), (part, rows)) in self
             .in_runs
             .iter()
@@ -423,13 +429,13 @@ impl SubmittedTasks {
                 .into_iter()
                 .filter(|issued| issued.incarnation == *incarnation);
             for task in kept.flat_map(|issued| tasks_of(issued.range())) {
-                let last = found
+                let last = latest_tasks
                     .entry((part.run, rows.row + task.0 - rows.first.0 + 1))
                     .or_insert((task, *part));
                 *last = (task, *part).max(*last);
             }
         }
-        found
+        latest_tasks
     }
 
     /// Returns the first task and the description of the submit that `task` belongs to.
@@ -442,7 +448,8 @@ impl SubmittedTasks {
         Some((part.submit, &part.description))
     }
 
-    /// Returns at least one of `tasks` for each recorded run that has some.
+    /// Returns a sample of `tasks` with at least one task from each recorded run that they belong
+    /// to.
     pub fn samples_of_runs(&self, tasks: &TaskSet) -> Vec<TaskId> {
         let present = self
             .in_runs
@@ -451,12 +458,12 @@ impl SubmittedTasks {
         present.map(|(first, _)| first).collect()
     }
 
-    /// Returns the time at which a task's submit began, by the clock of this computer's files.
+    /// Returns when a task's submit began, by the local file system's clock.
     pub fn submit_time(&self, client: &Client, task: TaskId) -> Option<FileTime> {
         self.part_of(client, task)?.at
     }
 
-    /// Returns the tasks of a part that the master lacks, and of which the user has not been told.
+    /// Returns the tasks in `part` that the master has lost, unless the loss has been reported.
     fn unreported_losses(&self, part: &Part, numbering: &Numbering) -> Vec<TaskRange> {
         let lost = part.lost(numbering);
         match self.reported.get(&part.incarnation) {
@@ -474,7 +481,7 @@ impl SubmittedTasks {
         (part.incarnation == incarnation && task <= part.range.1).then_some(part)
     }
 
-    /// Whether a recorder holds results.
+    /// Returns whether a `SubmitRecorder` has the index locked.
     fn is_submitting(&self) -> bool {
         let file = File::options().append(true).open(&self.path);
         file.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
@@ -482,7 +489,7 @@ impl SubmittedTasks {
 
     fn append_reported(&self, incarnation: Incarnation, ranges: Vec<TaskRange>) {
         if !ranges.is_empty() && !self.parts.is_empty() {
-            // Without the line, a loss of these tasks is reported once more.
+            // Ignore errors. At worst, a loss of these tasks is reported again.
             append_to_index(self.master, &[IndexEntry::Reported(incarnation, ranges)]).ok();
         }
     }
@@ -496,13 +503,13 @@ impl SubmittedTasks {
 
     fn add(&mut self, entry: IndexEntry) {
         match entry {
-            IndexEntry::Names(at, names) => {
-                self.names.extend(names.into_iter().map(|name| (name, at)))
+            IndexEntry::Names(time, names) => {
+                self.names.extend(names.into_iter().map(|name| (name, time)))
             }
             IndexEntry::Command(command) => {
                 let mut recent = self.commands.iter_mut().rev().take(CONCURRENT_COMMANDS_MAX);
-                match recent.find(|known| (known.at, known.key) == (command.at, command.key)) {
-                    Some(known) => *known = command,
+                match recent.find(|existing| (existing.at, existing.key) == (command.at, command.key)) {
+                    Some(existing) => *existing = command,
                     None => self.commands.push(command),
                 }
             }
@@ -525,12 +532,12 @@ impl SubmittedTasks {
     }
 }
 
-/// Returns the `tasks` that the client's master still has under their numbers.
+/// Returns the `tasks` that the master still has under the same ids.
 fn still_at(client: &Client, tasks: &[TaskIdentity]) -> impl Iterator<Item = TaskId> {
     tasks
         .iter()
-        .filter(|known| client.identify(known.task) == Some(**known))
-        .map(|known| known.task)
+        .filter(|identity| client.identify(identity.task) == Some(**identity))
+        .map(|identity| identity.task)
 }
 
 impl Part {
@@ -542,12 +549,12 @@ impl Part {
     /// Returns the tasks in this range that the master still has.
     fn kept(&self, numbering: &Numbering) -> impl Iterator<Item = TaskRange> {
         let issued = numbering.issued_in(self.range);
-        let same = issued.filter(|issued| issued.incarnation == self.incarnation);
-        same.map(|issued| issued.range())
+        let same_incarnation = issued.filter(|issued| issued.incarnation == self.incarnation);
+        same_incarnation.map(|issued| issued.range())
     }
 }
 
-/// Notes that tasks belong to a recorded run. Each has its number there.
+/// Records that tasks, given as pairs of id and number, belong to a run.
 ///
 /// # Errors
 /// Fails if the state directory cannot be written.
@@ -600,7 +607,8 @@ fn path_of(master: MasterId) -> Result<PathBuf, CommandError> {
 
 /// The polling interval while a submit is in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The masters of one name whose tasks are checked: the present one, and 16 former ones.
+/// Maximum number of masters that are checked for one name: the current one and 16 former ones.
 const MASTERS_OF_NAME_MAX: usize = 17;
-/// The commands that may begin while another one is still submitting.
+/// How far back to search for a command's earlier entry. Bounds how many commands may start while
+/// another is still submitting.
 const CONCURRENT_COMMANDS_MAX: usize = 1_000;

@@ -1,4 +1,4 @@
-//! Finds the failed tasks that a later run of this computer has repaired or is repeating.
+//! Finds failed tasks that a later run on this computer has already redone, or is redoing now.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -18,18 +18,18 @@ use crate::describe::sandbox_path::local_path;
 /// The tasks that a retry should not repeat, because that could destroy newer results.
 #[derive(Debug, Default)]
 pub struct Superseded {
-    /// A later task has succeeded with the same identity or output, or the user has edited the
-    /// result. Dependents can use the files on the disk instead.
+    /// Tasks for which a later task with the same command or output has succeeded, or whose result
+    /// the user has edited. Dependent tasks can use the local files instead.
     pub replaced: TaskSet,
-    /// Tasks without named outputs, after which an independent run has succeeded in the
-    /// same directory. That run may be the corrected command.
+    /// Tasks without named outputs that were followed by a successful, independent run in the same
+    /// directory. That run may have been the corrected command.
     pub maybe_replaced: TaskSet,
-    /// `muster retry --run` has already repeated these tasks, without success.
+    /// Tasks that `muster retry --run` has already repeated, without success.
     pub repeated: TaskSet,
 }
 
 impl Superseded {
-    /// Compares `tasks` with the later runs in and around their directories.
+    /// Compares `tasks` with the later runs that may have written to their directories.
     ///
     /// # Errors
     /// Fails if a record cannot be read, or the master cannot be reached.
@@ -38,24 +38,25 @@ impl Superseded {
         tasks: &TaskSet,
         records: &mut RecordedTasks,
     ) -> Result<Superseded, CommandError> {
-        let later = LaterResults::read(client, tasks, records).await?;
+        let later_results = LaterResults::read(client, tasks, records).await?;
         let mut superseded = Superseded::default();
         for task in tasks.ranges().flat_map(tasks_of) {
-            let Some(found) = records.find(client, task)? else {
+            let Some(entry) = records.find(client, task)? else {
                 continue;
             };
-            let repeat = found
+            let retry_outcome = entry
                 .run
-                .last_end(found.number)
+                .last_end(entry.number)
                 .filter(|end| end.task > task);
-            // The master knows the retries of a submit, and follows them by itself.
-            let is_finished = !found.run.start.job_log.is_empty()
-                && repeat.is_some_and(|end| end.failure.is_none());
-            if is_finished || later.replace(found) || found.has_edited_output() {
+            // Check for a successful retry only for `muster run`. For `muster submit`, the master
+            // tracks retries itself.
+            let is_finished = !entry.run.start.job_log.is_empty()
+                && retry_outcome.is_some_and(|end| end.failure.is_none());
+            if is_finished || later_results.replace(entry) || entry.has_edited_output() {
                 superseded.replaced.insert(task);
-            } else if repeat.is_some() {
+            } else if retry_outcome.is_some() {
                 superseded.repeated.insert(task);
-            } else if later.may_replace(found) {
+            } else if later_results.may_replace(entry) {
                 superseded.maybe_replaced.insert(task);
             }
         }
@@ -82,15 +83,15 @@ pub fn find_resumed(
     let mut resumed = TaskSet::default();
     for directory in records.origins(client, tasks)? {
         let earlier = EarlierRuns::read(records.state(), &directory)?;
-        let is_resumed = |found: TaskInRun<'_>| {
-            let open = earlier.tasks.get(&found.planned?.identity)?.open.as_ref()?;
-            let later = &earlier.runs[open.run];
-            // The tasks of an embedded federation end with their command.
-            let may_be_running = later.is_running || !later.start.master.is_empty();
+        let is_resumed = |entry: TaskInRun<'_>| {
+            let open = earlier.tasks.get(&entry.planned?.identity)?.open.as_ref()?;
+            let later_run = &earlier.runs[open.run];
+            // A run with its own local master has no running tasks once its command has exited.
+            let may_be_running = later_run.is_running || !later_run.start.master.is_empty();
             Some(
-                found.run.start.directory == directory
-                    && later.number > found.run.number
-                    && later.start.is_resume
+                entry.run.start.directory == directory
+                    && later_run.number > entry.run.number
+                    && later_run.start.is_resume
                     && may_be_running,
             )
         };
@@ -103,10 +104,10 @@ pub fn find_resumed(
     Ok(resumed)
 }
 
-/// The successes of some runs.
+/// The successful tasks of the later runs.
 #[derive(Default)]
 struct LaterResults {
-    /// The last run with a success, by the digest of its directory and the task's identity.
+    /// The last run in which each task succeeded, keyed by directory digest and task identity.
     identities: HashMap<(u64, u64), u64>,
     /// The last run in which a successful task has written each file.
     files: HashMap<PathBuf, u64>,
@@ -123,43 +124,44 @@ impl LaterResults {
         let (index, mut searched) = (RunIndex::open(records.state()), BTreeSet::new());
         let (mut runs, mut oldest) = (BTreeSet::new(), u64::MAX - 1);
         for task in tasks.ranges().flat_map(tasks_of) {
-            if let Some(found) = records.find(client, task)? {
-                oldest = oldest.min(found.run.number);
-                let (here, outputs) = (found.run.start.locate(""), outputs_of(found));
+            if let Some(entry) = records.find(client, task)? {
+                oldest = oldest.min(entry.run.number);
+                let (run_dir, outputs) = (entry.run.start.locate(""), outputs_of(entry));
                 for directory in outputs
                     .iter()
                     .filter_map(|path| path.parent())
-                    .chain([&*here])
+                    .chain([&*run_dir])
                 {
                     runs.extend(index.runs_reaching(directory, &mut searched));
                 }
             }
         }
         let runs = runs.split_off(&(oldest + 1));
-        // The results of in-place tasks are on the disk even if nobody has waited for them.
+        // Also ask the master, because the results of in-place tasks are on disk even if no command
+        // has waited for them and recorded them.
         let submitted = records.submitted.last_tasks(client, &runs);
         let states = client
             .task_states(&submitted.values().map(|(task, _)| (*task, *task)).collect())
             .await?;
         let done: TaskSet = states
             .iter()
-            .filter(|found| found.state == KnownState::Done)
-            .map(|found| found.range)
+            .filter(|entry| entry.state == KnownState::Done)
+            .map(|entry| entry.range)
             .collect();
-        let mut later = LaterResults::default();
+        let mut results = LaterResults::default();
         for number in runs {
             let Some(run) = RecordedRun::read(records.state(), number)? else {
                 continue;
             };
             for end in run.ended.values().filter(|end| end.failure.is_none()) {
-                later.add(&run, end.identity, written_files(&run.start, end));
+                results.add(&run, end.identity, written_files(&run.start, end));
             }
             for ((_, row), (task, _)) in submitted.range((number, 0)..(number + 1, 0)) {
                 if run.start.is_in_place
                     && done.contains(*task)
                     && let Some(planned) = run.planned.get(row)
                 {
-                    later.add(
+                    results.add(
                         &run,
                         planned.identity,
                         declared_files(&run.start, planned).filter(|path| path.is_file()),
@@ -167,7 +169,7 @@ impl LaterResults {
                 }
             }
         }
-        Ok(later)
+        Ok(results)
     }
 
     fn add(&mut self, run: &RecordedRun, identity: u64, files: impl Iterator<Item = PathBuf>) {
@@ -194,7 +196,8 @@ impl LaterResults {
 
     fn may_replace(&self, task: TaskInRun<'_>) -> bool {
         let start = &task.run.start;
-        // With `--output .` or a pattern, only the files that came back show what the outputs are.
+        // With `--output .` or a pattern, the outputs are known only from the files that were
+        // downloaded.
         let returned = task
             .end
             .filter(|_| !start.is_in_place)
@@ -208,11 +211,11 @@ impl LaterResults {
             && task
                 .planned
                 .is_none_or(|planned| planned.outputs.is_empty())
-            && self.runs.range(task.run.number + 1..).any(|(_, later)| {
-                let is_same_study = later.depends_on(start)
-                    || start.depends_on(later)
-                    || later.is_resume && later.command == start.command;
-                later.directory == start.directory && !is_same_study
+            && self.runs.range(task.run.number + 1..).any(|(_, later_run)| {
+                let is_related = later_run.depends_on(start)
+                    || start.depends_on(later_run)
+                    || later_run.is_resume && later_run.command == start.command;
+                later_run.directory == start.directory && !is_related
             })
     }
 }
@@ -240,11 +243,11 @@ fn outputs_of(task: TaskInRun<'_>) -> Vec<PathBuf> {
 }
 
 fn declared_files(start: &RunStart, planned: &PlannedTask) -> impl Iterator<Item = PathBuf> {
-    let place = start.locate(&planned.place);
+    let output_dir = start.locate(&planned.place);
     planned
         .outputs
         .iter()
-        .map(move |name| place.join(local_path(name)))
+        .map(move |name| output_dir.join(local_path(name)))
 }
 
 /// Returns the files that a task has written. Directories are left out, because tasks share them.

@@ -1,5 +1,5 @@
-//! Adopts the unfinished work of earlier commands: open tasks at a master, and undelivered results
-//! on this host.
+//! Lets a resumed run *adopt* the unfinished work of earlier commands instead of running it again:
+//! tasks that are still at a master, and undelivered results on this host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -20,10 +20,11 @@ use crate::records::left_results::{UndeliveredResults, recovered_outcome};
 use crate::records::run_record::{KeptOutputs, PlannedTask, TaskEntry};
 use crate::records::submitted_tasks::RunPart;
 
-/// What a resume has decided about earlier tasks. Wanted tasks are named by their numbers in the run.
+/// What a resume has decided to do with earlier tasks. The `u64` keys are task numbers in the new
+/// run.
 #[derive(Debug, Default)]
 pub(super) struct Adoption {
-    /// The tasks at the master that are adopted.
+    /// The tasks at the master to adopt.
     pub open: Vec<AdoptedTask>,
     /// The tasks in `open` that were submitted with a different `--jobs`.
     pub with_other_limit: TaskSet,
@@ -33,11 +34,12 @@ pub(super) struct Adoption {
     pub outdated: TaskSet,
     /// The failed and cancelled tasks that will run again and whose results were not collected.
     pub unsuccessful: TaskSet,
-    /// The ended tasks of this master that do not run again.
+    /// The finished tasks at this master that are not run again.
     pub kept_tasks: Vec<(u64, TaskId)>,
-    /// For `muster.map`, which returns the results of kept tasks too: their runs and records.
+    /// The run number and record entries of each kept task. Needed by `muster.map`, which returns
+    /// their results too.
     pub kept_ends: BTreeMap<u64, (u64, PlannedTask, TaskEntry)>,
-    /// The tasks of an embedded federation whose results may still be on this host.
+    /// Tasks of an earlier local run whose results may still be on this host.
     pub recoverable: BTreeMap<u64, (RunPart, u64)>,
     /// The outputs of recoverable tasks that could not be written to their destinations.
     pub unplaced: BTreeMap<u64, KeptOutputs>,
@@ -47,7 +49,7 @@ pub(super) struct Adoption {
 /// An earlier task that is reused instead of a planned task.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AdoptedTask {
-    /// The number of the wanted task.
+    /// The number of the planned task that it replaces.
     pub number: u64,
     pub task: TaskId,
     /// The run that submitted the task, and the task's number in that run.
@@ -56,7 +58,7 @@ pub(super) struct AdoptedTask {
     pub was_printed: bool,
 }
 
-/// The adopted tasks, in the order of the ensemble's last rows.
+/// The adopted tasks, in the order in which they are moved to the end of the ensemble.
 #[derive(Debug, Default)]
 pub(super) struct Adopted {
     pub tasks: Vec<AdoptedTask>,
@@ -66,10 +68,10 @@ pub(super) struct Adopted {
 }
 
 impl Adopted {
-    /// Removes the copies of the outputs that are delivered now.
+    /// Removes the saved copies of outputs that have now been delivered.
     pub fn remove_kept_files(&self) {
         for file in &self.kept_files {
-            // A leftover copy only wastes disk space.
+            // Ignore errors, because a leftover copy only wastes disk space.
             std::fs::remove_file(file).ok();
             file.ancestors()
                 .skip(1)
@@ -90,19 +92,19 @@ impl RunPlan {
             return Ok(0);
         }
         let tasks =
-            TaskSet::from_iter(self.adoption.open.iter().map(|open| (open.task, open.task)));
+            TaskSet::from_iter(self.adoption.open.iter().map(|adopted_task| (adopted_task.task, adopted_task.task)));
         let states = client.task_states(&tasks).await?;
         let failed = states
             .iter()
-            .filter(|found| found.state == KnownState::Failed);
+            .filter(|entry| entry.state == KnownState::Failed);
         Ok(failed
-            .map(|found| found.range)
+            .map(|entry| entry.range)
             .map(|(first, last)| last.0 - first.0 + 1)
             .sum())
     }
 }
 
-/// Ends the outdated tasks of a plan, and marks the rows of the adopted ones as submitted.
+/// Cancels the plan's outdated tasks, and marks the adopted tasks as already submitted.
 pub(super) async fn adopt(
     client: &Client,
     plan: &mut RunPlan,
@@ -129,7 +131,7 @@ pub(super) async fn adopt(
         adopted
             .tasks
             .iter()
-            .filter_map(|open| plan.ensemble.place_of(open.number)),
+            .filter_map(|adopted_task| plan.ensemble.place_of(adopted_task.number)),
     );
     if !rows.is_empty() {
         plan.ensemble_mut().mark_submitted(&rows);
@@ -137,7 +139,8 @@ pub(super) async fn adopt(
     Ok(adopted)
 }
 
-/// Cancels the steps that would otherwise run without the results of the `replaced` tasks.
+/// Cancels the dependent tasks that would otherwise start without the results of the `replaced`
+/// tasks.
 async fn cancel_followers(
     client: &Client,
     replaced: &TaskSet,
@@ -155,17 +158,17 @@ async fn cancel_followers(
             .flat_map(|range| replaced.absent_in(range)),
     );
     let states = client.task_states(&followers).await?;
-    let own = Vec::from_iter(
+    let users_tasks = Vec::from_iter(
         states
             .iter()
-            .filter(|found| found.is_own)
-            .map(|found| found.range),
+            .filter(|entry| entry.is_own)
+            .map(|entry| entry.range),
     );
-    if own.is_empty() {
+    if users_tasks.is_empty() {
         return Ok(());
     }
-    observer.observe(RunEvent::Warning(format!("{}: also cancelled, because --after-end or --on-done would now run too early; submit any --after-end step again", describe_tasks(&own))))?;
-    Ok(client.discard(&own.into_iter().collect()).await?)
+    observer.observe(RunEvent::Warning(format!("{}: also cancelled, because --after-end or --on-done would now run too early; submit any --after-end step again", describe_tasks(&users_tasks))))?;
+    Ok(client.discard(&users_tasks.into_iter().collect()).await?)
 }
 
 /// Sends this command's options for the adopted tasks. The master applies the changed options.
@@ -175,27 +178,27 @@ async fn update_options(
     observer: &mut dyn RunObserver,
 ) -> Result<(), CommandError> {
     let mut groups: BTreeMap<Vec<String>, (u64, TaskSet)> = BTreeMap::new();
-    for open in &plan.adoption.open {
-        if let Some(at) = plan.ensemble.place_of(open.number) {
+    for adopted_task in &plan.adoption.open {
+        if let Some(position) = plan.ensemble.place_of(adopted_task.number) {
             groups
-                .entry(plan.ensemble.request_words(at))
-                .or_insert((at, TaskSet::default()))
+                .entry(plan.ensemble.request_words(position))
+                .or_insert((position, TaskSet::default()))
                 .1
-                .insert(open.task);
+                .insert(adopted_task.task);
         }
     }
-    let (mut changed, mut unreached) = (0, BTreeSet::new());
-    for (at, tasks) in groups.into_values() {
+    let (mut changed, mut unreached_sites) = (0, BTreeSet::new());
+    for (position, tasks) in groups.into_values() {
         let request = UpdateTasks {
             ranges: tasks.ranges().collect(),
-            changes: plan.ensemble.changeable_options(at),
+            changes: plan.ensemble.changeable_options(position),
             hold: None,
             is_resubmit: true,
             lists_followers: false,
         };
         let updated = client.update(request).await?.unwrap_or_default();
         changed += updated.changed;
-        unreached.extend(updated.unreached);
+        unreached_sites.extend(updated.unreached);
     }
     if changed > 0 {
         observer.observe(RunEvent::Note(format!(
@@ -203,50 +206,51 @@ async fn update_options(
             counted(changed, "unfinished task")
         )))?;
     }
-    unreached
+    unreached_sites
         .iter()
         .try_for_each(|site| observer.observe(RunEvent::Warning(Updated::describe_unreached(site))))
 }
 
-/// For a master of an earlier release: takes back the waiting tasks that have another `--jobs`, so
-/// that they are submitted with the new limit.
+/// Cancels the waiting tasks that have a different `--jobs`, so that they are resubmitted with the
+/// new limit. Used for older masters, which cannot update tasks.
 async fn apply_limit(
     client: &Client,
     adoption: &mut Adoption,
     observer: &mut dyn RunObserver,
 ) -> Result<(), CommandError> {
-    let free = Vec::from_iter(
+    let without_dependents = Vec::from_iter(
         adoption
             .with_other_limit
             .ranges()
             .flat_map(|range| adoption.awaited.absent_in(range)),
     );
-    for ranges in free.chunks(RANGES_MAX).filter(|_| client.stores_submits()) {
+    for ranges in without_dependents.chunks(RANGES_MAX).filter(|_| client.stores_submits()) {
         client.cancel_waiting(ranges.to_vec()).await?;
     }
     let states = client.task_states(&adoption.with_other_limit).await?;
     let in_state = |state| {
         states
             .iter()
-            .filter(move |found| found.state == state)
-            .map(|found| found.range)
+            .filter(move |entry| entry.state == state)
+            .map(|entry| entry.range)
     };
-    let (cancelled, going_on) = (
+    let (cancelled, still_open) = (
         TaskSet::from_iter(in_state(KnownState::Cancelled)),
         Vec::from_iter(in_state(KnownState::Open)),
     );
     client.discard(&cancelled).await?;
-    adoption.open.retain(|open| !cancelled.contains(open.task));
-    if going_on.is_empty() {
+    adoption.open.retain(|adopted_task| !cancelled.contains(adopted_task.task));
+    if still_open.is_empty() {
         return Ok(());
     }
     observer.observe(RunEvent::Note(format!(
         "{}: already at a site or awaited by other tasks, so the new --jobs applies only to the rest",
-        describe_tasks(&going_on)
+        describe_tasks(&still_open)
     )))
 }
 
-/// Gives an embedded master the results that are on this host.
+/// Recovers results that earlier runs left on this host, and uploads their files to this run's
+/// embedded master.
 async fn recover(client: &Client, plan: &mut RunPlan) -> Result<Adopted, CommandError> {
     let (adoption, mut adopted) = (&plan.adoption, Adopted::default());
     let killed = BTreeSet::from_iter(

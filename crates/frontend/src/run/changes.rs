@@ -1,9 +1,11 @@
-//! Compares the files that earlier tasks used with the current local files (U2).
+//! Decides which earlier tasks are out of date, by comparing the recorded fingerprints of their
+//! files with the current files. A resume must rerun what has changed, and nothing else (guarantee
+//! U2).
 //!
 //! Every file that a command declares or names is treated as an input, unless a task of the same
-//! command wrote it. For an in-place task, an existing file that changed while the task ran may be
-//! an edited input or an overwritten result. If Muster cannot tell which, it does not rerun the
-//! task, and reports the file.
+//! command wrote it. An *in-place* task runs in the user's directory, so a file that changed while
+//! it ran may be an edited input or an overwritten result. If Muster cannot tell which, it does not
+//! rerun the task, and reports the file.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
@@ -30,21 +32,23 @@ pub(super) struct Comparison<'a> {
     ensemble: &'a Ensemble,
     start: &'a RunStart,
     earlier: &'a EarlierRuns,
-    /// The identities of the wanted tasks, and the runs of this command.
+    /// The identities (digests that match tasks across runs) of the planned tasks. `runs` holds the
+    /// earlier runs of this command.
     wanted: HashSet<u64>,
     pub runs: HashSet<usize>,
-    /// The first submit of a task whose end, and therefore whose files, are not recorded.
+    /// The earliest submit time of a task with no recorded outcome, whose written files are
+    /// therefore unknown.
     open_since: Option<FileTime>,
     versions: TaskVersions,
     old_versions: OldVersions,
     shared: Rc<FileSet>,
     shared_changes: HashMap<(usize, Option<FileTime>), Rc<[Change]>>,
     directory_changes: HashMap<(String, u64), Rc<[Change]>>,
-    /// The paths that Muster's commands have written themselves.
+    /// The paths that Muster itself has written, such as job logs.
     own_files: HashSet<&'a str>,
 }
 
-/// An input that differs from the time of a submit.
+/// An input that has changed since its task was submitted.
 #[derive(Clone, Debug)]
 struct Change {
     /// The file as it is now.
@@ -53,7 +57,7 @@ struct Change {
     may_be_created: bool,
 }
 
-/// The earlier task that is compared with the planned task at `at`.
+/// An earlier task, paired with the position of the planned task that it is compared with.
 #[derive(Clone, Copy)]
 struct Subject<'a> {
     at: u64,
@@ -63,7 +67,8 @@ struct Subject<'a> {
 }
 
 impl<'a> Comparison<'a> {
-    /// Prepares the comparison of the tasks with the `wanted` identities, which all have a history.
+    /// Prepares to compare the tasks with the `wanted` identities, all of which must occur in
+    /// `earlier`.
     pub fn new(
         plan: &'a RunPlan,
         earlier: &'a EarlierRuns,
@@ -78,14 +83,14 @@ impl<'a> Comparison<'a> {
         };
         ensemble.add_site_digests(&mut shared);
         let histories = || wanted.iter().map(|identity| &earlier.tasks[identity]);
-        let of_command =
+        let command_runs =
             (0..earlier.runs.len()).filter(|run| earlier.runs[*run].start.command == start.command);
         let starts = earlier.runs.iter().map(|run| &run.start).chain([start]);
         Comparison {
             kept: KeptTasks::default(),
             runs: histories()
                 .flat_map(|task| task.runs.iter().copied())
-                .chain(of_command)
+                .chain(command_runs)
                 .collect(),
             open_since: histories()
                 .filter_map(|task| Some(earlier.time_of(task.open.as_ref()?)))
@@ -110,19 +115,19 @@ impl<'a> Comparison<'a> {
     /// Muster.
     pub fn judge_success(
         &mut self,
-        at: u64,
+        position: u64,
         end: &TaskEntry,
         submitted: &Submitted,
     ) -> (EarlierTask, Vec<String>) {
         let task = Subject {
-            at,
+            at: position,
             identity: end.identity,
             submitted,
             end: Some(end),
         };
         let (mut state, mut edited) = (EarlierTask::Succeeded, Vec::new());
         let is_log = |path: &str| {
-            self.redirects(at, ">>", path)
+            self.redirects(position, ">>", path)
                 && self.start.is_single
                 && !self.ensemble.has_output_named(path)
         };
@@ -135,13 +140,13 @@ impl<'a> Comparison<'a> {
                 None => edited.push(file.path.clone()),
             }
         }
-        let is_old = end.is_converted && end.inputs_at.is_none();
-        let changes = self.changes(task, is_old);
+        let has_legacy_digest = end.is_converted && end.inputs_at.is_none();
+        let changes = self.changes(task, has_legacy_digest);
         if state == EarlierTask::Succeeded
-            && (is_old
+            && (has_legacy_digest
                 && !self
                     .old_versions
-                    .is_current(&self.versions, self.ensemble, at, end)
+                    .is_current(&self.versions, self.ensemble, position, end)
                 || changes
                     .iter()
                     .flat_map(|list| list.iter())
@@ -158,10 +163,10 @@ impl<'a> Comparison<'a> {
         (state, edited)
     }
 
-    /// Returns whether a task without a result was submitted with other inputs than it would get now.
-    pub fn is_outdated(&mut self, at: u64, submitted: &Submitted, counts_in_place: bool) -> bool {
+    /// Returns whether the inputs of an unfinished task have changed since it was submitted.
+    pub fn is_outdated(&mut self, position: u64, submitted: &Submitted, counts_in_place: bool) -> bool {
         let task = Subject {
-            at,
+            at: position,
             identity: submitted.planned.identity,
             submitted,
             end: None,
@@ -172,8 +177,8 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Returns whether an unrelated later run has written a file of a task without a result. That
-    /// file would keep its place when the result arrives.
+    /// Returns whether an unrelated later run has written one of an unfinished task's files. The
+    /// task's result would not be allowed to overwrite that file.
     pub fn is_overtaken(&self, submitted: &Submitted) -> bool {
         let planned = &submitted.planned;
         let outputs = planned.outputs.iter().map(|name| {
@@ -181,7 +186,7 @@ impl<'a> Comparison<'a> {
                 .recorded_text(&fingerprint::join(&planned.place, name))
         });
         let files = planned.files.iter().filter(|_| self.start.is_in_place);
-        let named = files.flat_map(|files| {
+        let named_paths = files.flat_map(|files| {
             files
                 .inputs
                 .values()
@@ -195,11 +200,12 @@ impl<'a> Comparison<'a> {
                 && !self.earlier.runs[write.run].start.depends_on(self.start)
         };
         outputs
-            .chain(named.cloned())
+            .chain(named_paths.cloned())
             .any(|path| self.earlier.writes_to(&path).iter().any(is_unrelated))
     }
 
-    /// Returns the state of one output; none if it was edited outside Muster.
+    /// Returns the task state that one output implies, or `None` if the file was edited outside
+    /// Muster.
     fn judge_output(
         &self,
         task: Subject<'_>,
@@ -210,16 +216,16 @@ impl<'a> Comparison<'a> {
             self.start.locate(&file.path),
             self.earlier.writes_to(&file.path),
         );
-        let repeat = self.earlier.tasks[&task.identity]
+        let rerun = self.earlier.tasks[&task.identity]
             .open
             .as_ref()
             .filter(|_| self.start.is_in_place);
         let modified = path
             .metadata()
             .ok()
-            .filter(|found| found.is_file())
-            .map(|found| (found.mtime(), found.mtime_nsec()));
-        let now = fingerprint::of_path(&path);
+            .filter(|metadata| metadata.is_file())
+            .map(|metadata| (metadata.mtime(), metadata.mtime_nsec()));
+        let current = fingerprint::of_path(&path);
         let is_sibling = |write: &Write| match write.identity {
             Some(identity) if identity == task.identity => false,
             Some(identity) => write.run == task.submitted.run || self.wanted.contains(&identity),
@@ -230,51 +236,53 @@ impl<'a> Comparison<'a> {
                 .last()
                 .filter(|write| modified.is_some() && write.run > task.submitted.run)
         } else {
-            writes.iter().rfind(|write| write.fingerprint == now)
+            writes.iter().rfind(|write| write.fingerprint == current)
         };
         let is_by_product = self.start.is_in_place
             && self.ensemble.has_outputs()
             && !self.ensemble.may_return(&file.path);
         Some(match writer {
             _ if is_damaged(self.start, end, &file.path) => EarlierTask::LostOutput,
-            _ if now == file.fingerprint => EarlierTask::Succeeded,
-            _ if now == MISSING
+            _ if current == file.fingerprint => EarlierTask::Succeeded,
+            _ if current == MISSING
                 && (is_by_product || path.is_symlink() && file.fingerprint == UNCOMPARED) =>
             {
                 EarlierTask::Succeeded
             }
-            _ if now == MISSING || file.fingerprint == MISSING => EarlierTask::LostOutput,
+            _ if current == MISSING || file.fingerprint == MISSING => EarlierTask::LostOutput,
             Some(write) if is_sibling(write) => EarlierTask::Succeeded,
             Some(_) => EarlierTask::LostOutput,
             None if file.fingerprint == UNCOMPARED => EarlierTask::Succeeded,
             // A rerun of the task has started to write the file.
-            None if repeat.is_some_and(|repeat| modified > Some(self.earlier.time_of(repeat))) => {
+            None if rerun.is_some_and(|rerun| modified > Some(self.earlier.time_of(rerun))) => {
                 EarlierTask::Absent
             }
             None if writes.iter().any(|write| self.is_predecessor(task, write)) => {
                 EarlierTask::OlderInput
             }
-            // The file is not a declared output, so the user may have added it while the task ran.
+            // Treat the file as a changed input. It is not a declared output, so the user may have
+            // added it while the task ran.
             None if is_by_product => EarlierTask::OlderInput,
-            None if path.metadata().is_ok_and(|found| found.len() == 0) => EarlierTask::LostOutput,
+            None if path.metadata().is_ok_and(|metadata| metadata.len() == 0) => EarlierTask::LostOutput,
             None => return None,
         })
     }
 
-    /// Returns whether a file is a result of the task, and therefore none of its inputs.
+    /// Returns whether a file is a result of the task, and therefore not one of its inputs.
     fn is_result(&self, task: Subject<'_>, path: &str) -> bool {
         let writes = self.earlier.writes_to(path);
-        let mut own = writes.iter().filter(|write| {
+        let mut task_writes = writes.iter().filter(|write| {
             write
                 .identity
                 .map_or(self.runs.contains(&write.run), |identity| {
                     identity == task.identity
                 })
         });
-        // A task that overwrites the result of another command has the same kind of result.
+        // A file that the task modified counts as its result if some recorded task created that
+        // file.
         let was_result = writes.iter().any(|write| write.touch == Touch::Written)
             && !self.ensemble.executes(path);
-        own.any(|write| {
+        task_writes.any(|write| {
             write.touch == Touch::Written || write.touch == Touch::Changed && was_result
         }) || self.ensemble.has_output_named(path) && !self.start.locate(path).is_dir()
             || (self.start.is_in_place || path.starts_with('/'))
@@ -289,7 +297,8 @@ impl<'a> Comparison<'a> {
         } = change;
         let (path, writes) = (&input.path, self.earlier.writes_to(&input.path));
         if self.is_edited_and_sent(change) {
-            // If the task's run has only read it, it is an input, such as a generated configuration.
+            // The file is an input, such as a generated configuration, only if it was written
+            // before the task's run.
             return task.end.is_some() && writes.iter().all(|write| write.run < task.submitted.run);
         }
         let mut current = writes
@@ -308,8 +317,8 @@ impl<'a> Comparison<'a> {
         }
         let is_by_command =
             |write: &&Write| write.touch == Touch::Changed && self.runs.contains(&write.run);
-        // A declared input always counts. An undeclared file that changed during several runs is
-        // probably a log, so it causes a warning instead of endless reruns.
+        // A declared input always causes a rerun. An undeclared file that changed during several
+        // runs is probably a log, so it causes a warning instead of endless reruns.
         let runs_with_change =
             BTreeSet::from_iter(writes.iter().filter(is_by_command).map(|write| write.run));
         let is_input = !self.ensemble.may_return(path)
@@ -322,7 +331,7 @@ impl<'a> Comparison<'a> {
             self.start
                 .locate(path)
                 .metadata()
-                .is_ok_and(|found| (found.ctime(), found.ctime_nsec()) > since)
+                .is_ok_and(|metadata| (metadata.ctime(), metadata.ctime_nsec()) > since)
         };
         let may_be_unrecorded =
             input.is_in_place && *may_be_created && self.open_since.is_some_and(is_recent);
@@ -339,7 +348,7 @@ impl<'a> Comparison<'a> {
     fn is_predecessor(&self, task: Subject<'_>, write: &Write) -> bool {
         let start = &self.earlier.runs[task.submitted.run].start;
         let writer = &self.earlier.runs[write.run].start;
-        // A map is recorded before its predecessors have numbers at the master.
+        // Compare whole runs for `muster.map`, which is recorded before its predecessors have ids.
         if start.is_map() {
             return start.depends_on(writer)
                 && write.run < task.submitted.run
@@ -358,21 +367,22 @@ impl<'a> Comparison<'a> {
             && task.end.is_none_or(|end| write.tasks[0] < end.task)
     }
 
-    fn redirects(&self, at: u64, operator: &str, path: &str) -> bool {
+    fn redirects(&self, position: u64, operator: &str, path: &str) -> bool {
         [path, &fingerprint::join(&self.start.directory, path)]
             .iter()
-            .any(|path| self.ensemble.redirects(at, operator, path))
+            .any(|path| self.ensemble.redirects(position, operator, path))
     }
 
     fn is_own_file(&self, path: &str) -> bool {
-        with_directories(path).any(|above| !above.is_empty() && self.own_files.contains(above))
+        with_directories(path).any(|ancestor| !ancestor.is_empty() && self.own_files.contains(ancestor))
     }
 
     fn may_count(&self, change: &Change) -> bool {
         !self.is_written_by_command(&change.input.path) || self.is_edited_and_sent(change)
     }
 
-    /// Returns whether tasks were sent an earlier result of this command, and it was edited since.
+    /// Returns whether the changed file is an earlier result of this command that was uploaded as
+    /// an input and has since been edited.
     fn is_edited_and_sent(
         &self,
         Change {
@@ -392,7 +402,8 @@ impl<'a> Comparison<'a> {
                 .all(|write| write.fingerprint != input.fingerprint)
     }
 
-    /// Returns whether a file in an input directory is an unedited result of a declared dependent.
+    /// Returns whether a file in an input directory is an unedited result of a run that depends on
+    /// this command.
     fn is_result_of_later_step(&self, file: &InputState) -> bool {
         self.earlier.writes_to(&file.path).iter().any(|write| {
             self.earlier.runs[write.run].start.depends_on(self.start)
@@ -404,8 +415,8 @@ impl<'a> Comparison<'a> {
     /// Returns whether a file is an outdated result that Muster has renamed, such as `a.out.t5`.
     fn is_renamed_result(&self, path: &str) -> bool {
         self.earlier.writes_to(path).is_empty()
-            && path.rsplit_once('.').is_some_and(|(wanted, task)| {
-                let writes = self.earlier.writes_to(wanted);
+            && path.rsplit_once('.').is_some_and(|(original_path, task)| {
+                let writes = self.earlier.writes_to(original_path);
                 writes
                     .iter()
                     .any(|write| write.tasks[0].to_string() == task)
@@ -428,22 +439,22 @@ impl<'a> Comparison<'a> {
             &self.earlier.runs[task.submitted.run],
             &task.submitted.planned,
         );
-        let mut own = self.versions.read(self.ensemble, Some(task.at));
-        self.ensemble.add_site_digests(&mut own);
-        // Records of release 0.4 have no fingerprints, so times decide.
+        let mut task_files = self.versions.read(self.ensemble, Some(task.at));
+        self.ensemble.add_site_digests(&mut task_files);
+        // Records of release 0.4 have no fingerprints, so fall back to comparing timestamps.
         let since = task
             .end
             .and_then(|end| end.inputs_at.or(end.read_at))
             .unwrap_or(self.earlier.time_of(task.submitted));
         let is_newer = |input: &InputState, is_in_directory: bool| {
-            let found = run.start.locate(&input.path).metadata();
-            found.is_ok_and(|found| {
+            let metadata = run.start.locate(&input.path).metadata();
+            metadata.is_ok_and(|metadata| {
                 if input.is_in_place || has_old_digest {
                     (is_in_directory || input.is_declared || !has_old_digest)
                         && run.ended_ms > 0
-                        && is_after((found.mtime(), found.mtime_nsec()), run.ended_ms)
+                        && is_after((metadata.mtime(), metadata.mtime_nsec()), run.ended_ms)
                 } else {
-                    (found.ctime(), found.ctime_nsec()) > since
+                    (metadata.ctime(), metadata.ctime_nsec()) > since
                 }
             })
         };
@@ -459,22 +470,22 @@ impl<'a> Comparison<'a> {
         }
         [
             Rc::clone(&self.shared_changes[&key]),
-            self.compare(planned.files.as_ref(), &own, &is_newer).into(),
+            self.compare(planned.files.as_ref(), &task_files, &is_newer).into(),
         ]
     }
 
     fn compare(
         &mut self,
-        before: Option<&FileSet>,
-        now: &FileSet,
+        recorded: Option<&FileSet>,
+        current: &FileSet,
         is_newer: &dyn Fn(&InputState, bool) -> bool,
     ) -> Vec<Change> {
         let mut changes = Vec::new();
-        let gone = before
+        let removed = recorded
             .iter()
-            .flat_map(|before| &before.inputs)
-            .filter(|(name, _)| !now.inputs.contains_key(*name));
-        let gone = Vec::from_iter(gone.map(|(name, input)| {
+            .flat_map(|recorded| &recorded.inputs)
+            .filter(|(name, _)| !current.inputs.contains_key(*name));
+        let removed = Vec::from_iter(removed.map(|(name, input)| {
             (
                 name,
                 InputState {
@@ -483,33 +494,33 @@ impl<'a> Comparison<'a> {
                 },
             )
         }));
-        for (name, input) in now
+        for (name, input) in current
             .inputs
             .iter()
-            .chain(gone.iter().map(|(name, input)| (*name, input)))
+            .chain(removed.iter().map(|(name, input)| (*name, input)))
         {
-            let old = before
-                .and_then(|before| before.inputs.get(name))
-                .map_or(MISSING, |old| old.fingerprint);
+            let old_fingerprint = recorded
+                .and_then(|recorded| recorded.inputs.get(name))
+                .map_or(MISSING, |old_fingerprint| old_fingerprint.fingerprint);
             let is_listed = self.versions.directories.contains_key(&input.fingerprint)
-                || input.fingerprint == MISSING && self.earlier.directories.contains_key(&old);
-            if [old, input.fingerprint].contains(&UNCOMPARED)
+                || input.fingerprint == MISSING && self.earlier.directories.contains_key(&old_fingerprint);
+            if [old_fingerprint, input.fingerprint].contains(&UNCOMPARED)
                 && self.start.locate(&input.path).is_dir()
             {
                 self.kept.too_large.extend(
                     (!self.ensemble.has_output_named(&input.path)).then(|| input.path.clone()),
                 );
-            } else if old != input.fingerprint && is_listed {
-                let inside = self.compare_directory(input, old);
+            } else if old_fingerprint != input.fingerprint && is_listed {
+                let directory_changes = self.compare_directory(input, old_fingerprint);
                 changes.extend(
-                    inside
+                    directory_changes
                         .iter()
-                        .filter(|change| before.is_some() || is_newer(&change.input, true))
+                        .filter(|change| recorded.is_some() || is_newer(&change.input, true))
                         .cloned(),
                 );
-            } else if old != input.fingerprint && (before.is_some() || is_newer(input, false)) {
+            } else if old_fingerprint != input.fingerprint && (recorded.is_some() || is_newer(input, false)) {
                 let may_be_created =
-                    before.is_some_and(|before| before.named.contains(&input.path));
+                    recorded.is_some_and(|recorded| recorded.named.contains(&input.path));
                 changes.push(Change {
                     input: input.clone(),
                     may_be_created,
@@ -519,37 +530,38 @@ impl<'a> Comparison<'a> {
         changes
     }
 
-    fn compare_directory(&mut self, directory: &InputState, old: u64) -> Rc<[Change]> {
-        let (key, empty) = ((directory.path.clone(), old), Listing::new());
-        if let Some(known) = self.directory_changes.get(&key) {
-            return Rc::clone(known);
+    fn compare_directory(&mut self, directory: &InputState, old_fingerprint: u64) -> Rc<[Change]> {
+        let (key, empty) = ((directory.path.clone(), old_fingerprint), Listing::new());
+        if let Some(cached) = self.directory_changes.get(&key) {
+            return Rc::clone(cached);
         }
-        let before = self.earlier.directories.get(&old).unwrap_or(&empty);
-        let now = self
+        let recorded = self.earlier.directories.get(&old_fingerprint).unwrap_or(&empty);
+        let current = self
             .versions
             .directories
             .get(&directory.fingerprint)
             .unwrap_or(&empty);
         let path_of = |name: &String| fingerprint::join(&directory.path, name);
-        // Later steps may add files to a directory that only ever had results.
+        // Ignore changes in a directory that held only results, because later steps may add files
+        // to it.
         let has_only_results = self.ensemble.has_output_named(&directory.path)
             && !directory.is_declared
-            && before
+            && recorded
                 .keys()
                 .all(|name| self.is_written_by_command(&path_of(name)));
         let names = BTreeSet::from_iter(
-            before
+            recorded
                 .keys()
-                .chain(now.keys())
-                .filter(|name| !has_only_results && before.get(*name) != now.get(*name)),
+                .chain(current.keys())
+                .filter(|name| !has_only_results && recorded.get(*name) != current.get(*name)),
         );
         let changes = names.into_iter().map(|name| Change {
             input: InputState {
                 path: path_of(name),
-                fingerprint: now.get(name).copied().unwrap_or(MISSING),
+                fingerprint: current.get(name).copied().unwrap_or(MISSING),
                 ..directory.clone()
             },
-            may_be_created: !before.contains_key(name),
+            may_be_created: !recorded.contains_key(name),
         });
         let changes: Rc<[_]> = changes
             .filter(|change| self.may_count(change) && !self.is_result_of_later_step(&change.input))
@@ -568,17 +580,17 @@ fn is_damaged(start: &RunStart, end: &TaskEntry, path: &str) -> bool {
             .delivered
             .iter()
             .zip(&end.delivered_bytes)
-            .find(|((known, _), _)| known == path)?;
-        let found = start
+            .find(|((delivered_path, _), _)| delivered_path == path)?;
+        let metadata = start
             .locate(path)
             .symlink_metadata()
             .ok()
-            .filter(|found| found.is_file() && bytes > 0)?;
-        if found.len() != bytes {
+            .filter(|metadata| metadata.is_file() && bytes > 0)?;
+        if metadata.len() != bytes {
             return Some(
-                found.len() == 0
-                    || !is_after((found.ctime(), found.ctime_nsec()), end.delivered_ms)
-                        && found.len() < bytes,
+                metadata.len() == 0
+                    || !is_after((metadata.ctime(), metadata.ctime_nsec()), end.delivered_ms)
+                        && metadata.len() < bytes,
             );
         }
         let (file, mut tail) = (

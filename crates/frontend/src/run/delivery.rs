@@ -1,6 +1,6 @@
-//! Delivers results, always in this order: write the outputs, tell the observer, record the
-//! outcomes, and acknowledge them at the master. A command that is killed at any point loses
-//! nothing.
+//! Delivers results, always in this order: write the outputs, notify the observer, record the
+//! outcomes, and acknowledge them to the master. Because of this order, a command that is killed at
+//! any point loses nothing.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -37,7 +37,7 @@ pub(super) struct Delivery<'a> {
     streams_dir: PathBuf,
     started_ms: u64,
     origins: Origins,
-    /// Locked by a blocking thread while that thread examines files.
+    /// Shared with the blocking thread that fingerprints files and writes the records.
     recorder: Arc<Mutex<EndRecorder>>,
     unplaced: UnplacedResults,
 }
@@ -64,7 +64,7 @@ impl<'a> Delivery<'a> {
         })
     }
 
-    /// Notes the directories in which awaited tasks were submitted.
+    /// Registers the directories from which `tasks` were submitted.
     pub async fn expect(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
         let records = &mut self.recorder.lock().await.records;
         self.origins
@@ -73,24 +73,25 @@ impl<'a> Delivery<'a> {
         Ok(())
     }
 
-    /// Locks the records of adopted tasks, so that no other resume adopts them too.
+    /// Locks the records of the earlier tasks that this run takes over, so that no other resume
+    /// takes them too.
     pub async fn hold_records(&self, adopted: &[AdoptedTask]) {
         let mut recorder = self.recorder.lock().await;
-        for (part, _) in adopted.iter().filter_map(|open| open.place) {
-            // A failure is reported when the first end is written.
+        for (part, _) in adopted.iter().filter_map(|adopted_task| adopted_task.place) {
+            // Ignore errors here. They are reported when the first outcome is written.
             recorder.writer(part.run).ok();
         }
     }
 
-    /// Delivers outcomes. Returns how many it has acknowledged; the master keeps the others.
+    /// Delivers outcomes, and returns how many were acknowledged. The master keeps the others.
     pub async fn deliver(
         &mut self,
         outcomes: &[Outcome],
-        mut own: Option<&mut Submitter>,
+        mut submitter: Option<&mut Submitter>,
         observer: &mut dyn RunObserver,
     ) -> Result<usize, CommandError> {
         let (client, mut recorder) = (self.client, Arc::clone(&self.recorder).lock_owned().await);
-        let (routes, listed) = self.route(outcomes, own.as_deref(), &mut recorder).await?;
+        let (routes, master_records) = self.route(outcomes, submitter.as_deref(), &mut recorder).await?;
         for note in self.origins.notes.drain(..) {
             observer.observe(RunEvent::Note(note))?;
         }
@@ -104,7 +105,7 @@ impl<'a> Delivery<'a> {
         if let Some(warning) = client.take_restore_warning() {
             observer.observe(RunEvent::Diverged(warning))?;
         }
-        let (mut acknowledged, mut left) = (Vec::new(), Vec::new());
+        let (mut acknowledged, mut unwritten_tasks) = (Vec::new(), Vec::new());
         for (outcome, streams) in outcomes.iter().zip(streams) {
             let id = outcome.task;
             let (route, kept) = (&routes[&id], unplaced.remove(&id));
@@ -112,26 +113,26 @@ impl<'a> Delivery<'a> {
                 outcome,
                 output_dir: &route.dir,
                 is_placed: kept.is_none(),
-                was_printed: own
+                was_printed: submitter
                     .as_ref()
-                    .and_then(|own| own.adopted.get(&id))
-                    .is_some_and(|open| open.was_printed),
-                row: own.as_ref().and_then(|own| {
+                    .and_then(|submitter| submitter.adopted.get(&id))
+                    .is_some_and(|adopted_task| adopted_task.was_printed),
+                row: submitter.as_ref().and_then(|submitter| {
                     Some(EnsembleTask {
-                        ensemble: &own.ensemble,
-                        at: own.rows.row(id)?,
+                        ensemble: &submitter.ensemble,
+                        at: submitter.rows.row(id)?,
                     })
                 }),
-                listed: listed.get(&id),
+                listed: master_records.get(&id),
                 submit: None,
             };
             let files = self.take_files(&task, &mut recorder)?;
             if self.policy.master_use == MasterUse::Shared && self.unplaced.tasks.contains(id) {
-                left.extend(client.identify(id));
+                unwritten_tasks.extend(client.identify(id));
             } else {
                 acknowledged.push(id);
                 let unstored = super::unstored::kept_outputs(outcome);
-                left.extend(unstored.as_ref().and(client.identify(id)));
+                unwritten_tasks.extend(unstored.as_ref().and(client.identify(id)));
                 let kept = kept.flatten().filter(|_| outcome.is_done()).or(unstored);
                 recorder.add(route.place, &task, &streams, files, kept);
             }
@@ -141,12 +142,12 @@ impl<'a> Delivery<'a> {
                 .then(|| recorder.records.description(client, id))
                 .flatten();
             observer.observe(RunEvent::Ended(&DeliveredTask { submit, ..task }, streams))?;
-            own.iter_mut().for_each(|own| own.rows.mark_ended(id));
+            submitter.iter_mut().for_each(|submitter| submitter.rows.mark_ended(id));
             self.received.insert(id);
         }
         observer.observe(RunEvent::Flush)?;
-        if !left.is_empty() {
-            recorder.records.submitted.note_unplaced(left);
+        if !unwritten_tasks.is_empty() {
+            recorder.records.submitted.note_unplaced(unwritten_tasks);
         }
         for warning in join_blocking(spawn_blocking(move || recorder.write())).await {
             observer.observe(RunEvent::Warning(warning))?;
@@ -155,55 +156,56 @@ impl<'a> Delivery<'a> {
         Ok(acknowledged.len())
     }
 
-    /// Returns the files that were placed for a task.
+    /// Returns the files that were written for a task.
     fn take_files(
         &self,
         task: &DeliveredTask<'_>,
         recorder: &mut EndRecorder,
     ) -> Result<Vec<PlacedFile>, CommandError> {
         let id = task.outcome.task;
-        let is_whole = match &task.row {
+        let returns_whole_directory = match &task.row {
             Some(row) => row.ensemble.returns_whole_directory(),
             None => recorder
                 .records
                 .description(self.client, id)
                 .is_some_and(|(_, submit)| submit.returns_whole_directory),
         };
-        if is_whole {
+        if returns_whole_directory {
             self.places.set_aside(id, &aside_dir(self.started_ms)?);
         }
         Ok(self.places.take_files(id))
     }
 
-    /// Finds where the outputs go, and asks the master about tasks that this command does not know.
+    /// Determines where each task's outputs go, and fetches the master's records of tasks that this
+    /// command did not submit.
     async fn route(
         &mut self,
         outcomes: &[Outcome],
-        own: Option<&Submitter>,
+        submitter: Option<&Submitter>,
         recorder: &mut EndRecorder,
     ) -> Result<(BTreeMap<TaskId, Route>, BTreeMap<TaskId, TaskRecord>), CommandError> {
-        let (records, mut routes, mut unknown) =
+        let (records, mut routes, mut tasks_to_list) =
             (&mut recorder.records, BTreeMap::new(), TaskSet::default());
-        if own.is_none() {
+        if submitter.is_none() {
             let tasks = Vec::from_iter(outcomes.iter().map(|outcome| outcome.task));
             records.submitted.await_records(self.client, &tasks).await?;
             self.origins.add_signed(outcomes);
         }
         for outcome in outcomes {
-            let route = self.origins.route(self.client, outcome, own, records)?;
-            if own.is_none()
+            let route = self.origins.route(self.client, outcome, submitter, records)?;
+            if submitter.is_none()
                 && (self.policy.lists_successes
                     || !outcome.is_done()
                     || route.origin.submitted.is_none())
             {
-                unknown.insert(outcome.task);
+                tasks_to_list.insert(outcome.task);
             }
             routes.insert(outcome.task, route);
         }
-        let listed = list_tasks(self.client, &unknown).await?;
+        let master_records = list_tasks(self.client, &tasks_to_list).await?;
         for (task, route) in &mut routes {
             // Use the end of the millisecond in which the master accepted the task.
-            let submitted = listed.get(task).and_then(|record| record.submitted_ms);
+            let submitted = master_records.get(task).and_then(|record| record.submitted_ms);
             let time = submitted.map(|ms| {
                 (
                     (ms / 1_000) as i64,
@@ -214,7 +216,7 @@ impl<'a> Delivery<'a> {
         }
         let origins = routes.iter().map(|(task, route)| (*task, route.origin));
         self.places.set_origins(origins.collect());
-        Ok((routes, listed))
+        Ok((routes, master_records))
     }
 
     pub fn report(&self) -> RunReport {
@@ -224,12 +226,13 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    /// Remembers that the user has the results, so that a restore of the master does not lose them.
+    /// Records that the user has the results, so that they are not reported as lost if the master
+    /// is restored.
     pub async fn finish(self) {
         if let Err(error) = self.recorder.lock().await.scan_directories() {
             tracing::warn!(%error, "the files in the run's directory could not be recorded");
         }
-        let placed = self
+        let delivered_ranges = self
             .received
             .ranges()
             .flat_map(|range| self.unplaced.tasks.absent_in(range));
@@ -238,28 +241,28 @@ impl<'a> Delivery<'a> {
         if self.policy.master_use == MasterUse::Shared
             && submitted.await_records(self.client, &[]).await.is_ok()
         {
-            submitted.note_received(self.client, &placed.collect());
+            submitted.note_received(self.client, &delivered_ranges.collect());
         }
     }
 }
 
-/// Returns the master's records of tasks. A master of wire version 1 lists none.
+/// Fetches the master's records of `tasks`. The result is empty for wire version 1.
 pub(super) async fn list_tasks(
     client: &Client,
     tasks: &TaskSet,
 ) -> Result<BTreeMap<TaskId, TaskRecord>, ClientError> {
-    let (mut listed, mut from) = (BTreeMap::new(), TaskId(1));
+    let (mut master_records, mut from) = (BTreeMap::new(), TaskId(1));
     let (_, last) = tasks.ranges().next_back().unwrap_or_default();
     while from <= last
         && let Some((first, _)) = tasks.present_in((from, last)).next()
     {
         let page = client.list_tasks(first, last).await?.unwrap_or_default();
         from = TaskId(page.last().map_or(last, |record| record.task).0 + 1);
-        listed.extend(
+        master_records.extend(
             page.into_iter()
                 .filter(|record| tasks.contains(record.task))
                 .map(|record| (record.task, record)),
         );
     }
-    Ok(listed)
+    Ok(master_records)
 }

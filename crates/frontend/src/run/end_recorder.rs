@@ -23,13 +23,14 @@ use crate::records::submitted_tasks::RunPart;
 /// Collects task outcomes, and writes them in batches.
 pub(super) struct EndRecorder {
     pub records: RecordedTasks,
-    /// `None` after a write has failed.
+    /// The store for tasks' stdout and stderr. `None` after a write has failed.
     streams: Option<StreamWriter>,
-    /// The ends that are not written yet, by their runs.
+    /// The outcomes that have not been written yet, grouped by run.
     pending: BTreeMap<RunPart, Vec<PendingEnd>>,
     writers: BTreeMap<u64, RecordWriter>,
     finder: TouchFinder,
-    /// The runs that have got results, each with the end of its last task that had started.
+    /// The runs that have received results, each with the latest end time of a task that had
+    /// started.
     last_ends: BTreeMap<RunPart, u64>,
     warnings: Vec<String>,
     has_failed: bool,
@@ -57,7 +58,8 @@ impl EndRecorder {
         }
     }
 
-    /// Adds the end of a task, if it has a `place` in a run, and stores its streams.
+    /// Queues a task's outcome and stores its stdout and stderr. Does nothing unless `place` gives
+    /// its run and number.
     pub fn add(
         &mut self,
         place: Option<(RunPart, u64)>,
@@ -69,7 +71,7 @@ impl EndRecorder {
         let (Some((run, number)), outcome) = (place, task.outcome) else {
             return;
         };
-        let unplaced = (!task.is_placed).then(|| "an output could not be saved".to_owned());
+        let write_failure = (!task.is_placed).then(|| "an output could not be saved".to_owned());
         let mut entry = TaskEntry {
             number,
             read_at: run.read_at,
@@ -79,7 +81,7 @@ impl EndRecorder {
                 .unwrap_or_default(),
             failure: (!outcome.is_done())
                 .then(|| describe_outcome(outcome))
-                .or(unplaced),
+                .or(write_failure),
             is_cancelled: outcome.is_cancelled(),
             is_in_bash: outcome.is_in_bash(false),
             task: outcome.task,
@@ -103,16 +105,16 @@ impl EndRecorder {
             None => {}
         }
         let mut has_started = !files.is_empty();
-        if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
-            let measured = &ran.measured;
+        if let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind {
+            let measured = &run_result.measured;
             has_started |= measured.wall.0 > 0;
-            entry.worker.clone_from(&ran.worker);
+            entry.worker.clone_from(&run_result.worker);
             (entry.wall_ms, entry.cpu_ms) = (measured.wall.0 / 1_000, measured.cpu.0 / 1_000);
             entry.memory_bytes = measured.rss_bytes_max;
             entry.ended_ms = Some(measured.ended_ms)
                 .filter(|ms| *ms > 0)
                 .unwrap_or(entry.ended_ms);
-            entry.stored = ran
+            entry.stored = run_result
                 .stored()
                 .map(|(output, place)| (place, output.file))
                 .take(DELIVERED_MAX)
@@ -130,8 +132,8 @@ impl EndRecorder {
     /// Writes the pending outcomes, and blocks while examining their files. Write errors are
     /// returned as warnings, so that they do not block results.
     pub fn write(&mut self) -> Vec<String> {
-        for (part, ends) in std::mem::take(&mut self.pending) {
-            if let Err(error) = self.write_run(part, ends)
+        for (part, outcomes) in std::mem::take(&mut self.pending) {
+            if let Err(error) = self.write_run(part, outcomes)
                 && !std::mem::replace(&mut self.has_failed, true)
             {
                 self.warnings.push(format!(
@@ -143,14 +145,16 @@ impl EndRecorder {
         std::mem::take(&mut self.warnings)
     }
 
-    /// Records the directories of the runs that have got results. A command calls this once.
+    /// Scans the directories of the runs that have received results, and records the changes.
+    /// Called once, at the end of a command.
     pub fn scan_directories(&mut self) -> Result<(), FileError> {
         let mut scan = FinalScan::new(std::mem::take(&mut self.finder));
         for (part, ended_ms) in std::mem::take(&mut self.last_ends) {
             if let Some(run) = self.records.loaded_run(part.run) {
-                // An earlier wait may have received a task that ended later.
-                let ends = run.ended.values().filter(|end| end.read_at == part.read_at);
-                let ended_ms = ends.map(|end| end.ended_ms).fold(ended_ms, u64::max);
+                // Include the recorded outcomes, because an earlier `muster wait` may have received
+                // a task that ended later.
+                let outcomes = run.ended.values().filter(|end| end.read_at == part.read_at);
+                let ended_ms = outcomes.map(|end| end.ended_ms).fold(ended_ms, u64::max);
                 let end = RunEnd {
                     read_at: part.read_at,
                     ended_ms,
@@ -163,19 +167,19 @@ impl EndRecorder {
         Ok(())
     }
 
-    /// Opens the record of a run, and holds its lock.
+    /// Returns the writer for a run's record, opening and locking the record on first use.
     pub fn writer(&mut self, run: u64) -> Result<&mut RecordWriter, FileError> {
         if self.writers.len() > WRITERS_MAX {
             self.writers.clear();
         }
         Ok(match self.writers.entry(run) {
-            Entry::Occupied(open) => open.into_mut(),
+            Entry::Occupied(existing) => existing.into_mut(),
             Entry::Vacant(new) => new.insert(RecordWriter::reopen(self.records.state(), run)?),
         })
     }
 
-    fn write_run(&mut self, part: RunPart, ends: Vec<PendingEnd>) -> Result<(), FileError> {
-        let mut last_ms = ends
+    fn write_run(&mut self, part: RunPart, outcomes: Vec<PendingEnd>) -> Result<(), FileError> {
+        let mut last_ms = outcomes
             .iter()
             .filter(|end| end.has_started)
             .map(|end| end.entry.ended_ms)
@@ -189,7 +193,7 @@ impl EndRecorder {
             files,
             has_started,
             chosen_dir,
-        } in ends
+        } in outcomes
         {
             let place = (part, entry.number);
             let Some(found) = self.records.find_at(place, entry.task)? else {
@@ -205,8 +209,9 @@ impl EndRecorder {
                     .push(file.path.symlink_metadata().map_or(0, |found| found.len()));
             }
             if let Some(planned) = found.planned {
-                // A result that is written to a different destination counts as a different task's
-                // result.
+                // If the result went to a different destination, record it under a different
+                // identity (the bitwise complement), so that a resume does not count the planned
+                // task as done.
                 let is_elsewhere = |dir: &PathBuf| {
                     start.has_stream_files
                         || !files.is_empty()
@@ -245,7 +250,7 @@ impl EndRecorder {
     }
 }
 
-/// Outputs of one task that `muster runs` lists.
+/// Maximum number of outputs per task that are recorded for `muster runs`.
 const DELIVERED_MAX: usize = 1_000;
-/// The most records that are kept open at once.
+/// Maximum number of records kept open at once.
 const WRITERS_MAX: usize = 64;

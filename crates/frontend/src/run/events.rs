@@ -24,15 +24,16 @@ pub trait RunObserver {
 /// Something that has happened in a run.
 #[derive(Debug)]
 pub enum RunEvent<'a> {
-    /// A remark for the user.
+    /// An informational message for the user.
     Note(String),
-    /// Something may be wrong.
+    /// A warning for the user.
     Warning(String),
     /// After a restore of the master, a result differs from one that was delivered before.
     Diverged(String),
-    /// Rows that are not submitted, because their inputs cannot be read.
+    /// Tasks that were not submitted because their inputs cannot be read, each as its position and
+    /// the error.
     Unreadable(&'a Ensemble, &'a [(u64, String)]),
-    /// Another command has taken the result of this row.
+    /// Another command has collected the result of the task at this position.
     Taken(u64),
     /// A task has ended, and its outputs are written.
     Ended(&'a DeliveredTask<'a>, TaskStreams),
@@ -48,11 +49,13 @@ pub struct DeliveredTask<'a> {
     pub output_dir: &'a Path,
     /// Whether all outputs could be written.
     pub is_placed: bool,
-    /// Whether an earlier command printed the task's streams, which are empty now.
+    /// Whether an earlier command already printed the task's stdout and stderr, which are then
+    /// empty.
     pub was_printed: bool,
-    /// The task's row, if this command submitted or adopted the task.
+    /// The task's place in this command's ensemble, if the command submitted or resumed it.
     pub row: Option<EnsembleTask<'a>>,
-    /// The master's record of a task without a `row`, if the task failed or the policy asks for it.
+    /// The master's record of the task. Fetched only if there is no `row`, for example for a failed
+    /// task or with `RunPolicy::lists_successes`.
     pub listed: Option<&'a TaskRecord>,
     /// The first task and the description of the submit, if this computer submitted the task.
     pub submit: Option<(TaskId, &'a SubmitDescription)>,
@@ -74,7 +77,7 @@ impl DeliveredTask<'_> {
         }
     }
 
-    /// Returns what is known of the task's files.
+    /// Returns the information about the task's files that warnings need.
     pub fn facts(&self) -> &dyn TaskFacts {
         match &self.row {
             Some(row) => row,

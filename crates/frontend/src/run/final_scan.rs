@@ -1,4 +1,5 @@
-//! Examines the directories of a run once, when a command has received its last result.
+//! Scans the directories that a run's tasks could write to, and records what has changed. The scan
+//! happens once, after the command has received its last result.
 //!
 //! A directory that all tasks name, as in `--outdir results`, grows with each task. Walking it after
 //! each task would take quadratic time. If the command is killed, the next resume does the scan.
@@ -29,14 +30,14 @@ pub(super) struct FinalScan {
 #[derive(Clone, Copy)]
 pub(super) struct RunEnd {
     pub read_at: Option<FileTime>,
-    /// The end of the last recorded task, in milliseconds since 1970.
+    /// When the last recorded task ended, in milliseconds since 1970.
     pub ended_ms: u64,
-    /// Whether tasks without a recorded end may have created files after that time.
+    /// Whether tasks without a recorded outcome may have created files after `ended_ms`.
     pub has_unrecorded_tasks: bool,
 }
 
 impl FinalScan {
-    /// Continues with the `finder` that has examined the tasks' own files.
+    /// Creates a scan that reuses the `finder` that examined the individual tasks' files.
     pub fn new(finder: TouchFinder) -> FinalScan {
         FinalScan {
             finder,
@@ -44,7 +45,7 @@ impl FinalScan {
         }
     }
 
-    /// Returns the entries for the record of `run`.
+    /// Scans the directories of `run`, and returns the entries to append to its record.
     pub fn examine(
         &mut self,
         state: &Path,
@@ -88,29 +89,31 @@ impl FinalScan {
         ])
     }
 
-    /// Compares the directory with its snapshot. A wait may run long after the last task, so later
-    /// modifications are left out; a resume finds them as changes since the end of the run.
-    fn compare(&mut self, start: &RunStart, mut before: Listing, end: RunEnd) -> DirectoryChanges {
+    /// Compares the directory with its snapshot from the start of the run.
+    ///
+    /// Ignores modifications after the last task ended, because `muster wait` may run much later. A
+    /// resume reports those as changes since the run.
+    fn compare(&mut self, start: &RunStart, mut snapshot: Listing, end: RunEnd) -> DirectoryChanges {
         let until_ms = start.by_file_clock(end.ended_ms) + CLOCK_SKEW_MS;
         let files = self
             .listings
             .entry(start.directory.clone())
             .or_insert_with(|| snapshots::list(start));
         let mut changes = DirectoryChanges::default();
-        for (path, found) in files.iter() {
-            let is_later = is_after((found.mtime(), found.mtime_nsec()), until_ms);
-            let stamp = snapshots::stamp(found);
-            match before.remove(path) {
-                Some(old) if old != stamp && !is_later => {
+        for (path, metadata) in files.iter() {
+            let is_after_run = is_after((metadata.mtime(), metadata.mtime_nsec()), until_ms);
+            let stamp = snapshots::stamp(metadata);
+            match snapshot.remove(path) {
+                Some(old_stamp) if old_stamp != stamp && !is_after_run => {
                     changes.changed.insert(path.clone(), stamp)
                 }
-                None if !is_later => changes.added.insert(path.clone(), stamp),
+                None if !is_after_run => changes.added.insert(path.clone(), stamp),
                 None if end.has_unrecorded_tasks => changes.added.insert(path.clone(), UNCOMPARED),
                 Some(_) | None => None,
             };
         }
-        // The listing of a large directory is incomplete.
-        let deleted = before
+        // Confirm each deletion on disk, because the listing of a large directory is incomplete.
+        let deleted = snapshot
             .into_keys()
             .filter(|path| !start.locate(path).exists());
         changes.changed.extend(deleted.map(|path| (path, MISSING)));
@@ -118,7 +121,8 @@ impl FinalScan {
     }
 }
 
-/// Reads the runs of a directory, after scanning the runs whose commands could not do that.
+/// Loads the runs of a directory, first scanning any run whose command exited without its final
+/// scan.
 pub(super) fn read_scanned_runs(state: &Path, directory: &str) -> Result<EarlierRuns, FileError> {
     let earlier = EarlierRuns::read(state, directory)?;
     let unscanned = Vec::from_iter(
@@ -131,11 +135,11 @@ pub(super) fn read_scanned_runs(state: &Path, directory: &str) -> Result<Earlier
         return Ok(earlier);
     }
     let mut scan = FinalScan::default();
-    for known in unscanned {
-        let Some(run) = RecordedRun::read(state, known.number)? else {
+    for earlier_run in unscanned {
+        let Some(run) = RecordedRun::read(state, earlier_run.number)? else {
             continue;
         };
-        for (&read_at, &ended_ms) in &known.unscanned {
+        for (&read_at, &ended_ms) in &earlier_run.unscanned {
             let has_unrecorded_tasks = run.ended.len() < run.planned.len();
             let entries = scan.examine(
                 state,

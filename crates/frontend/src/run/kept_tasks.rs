@@ -1,4 +1,4 @@
-//! Describes the tasks that a resume does not run.
+//! Counts and warnings about the *kept* tasks, which a resume does not run again.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,38 +17,41 @@ use crate::records::dirs;
 /// What the user has to know about the tasks that a resume does not run.
 #[derive(Clone, Debug, Default)]
 pub struct KeptTasks {
-    /// Tasks that have failed.
+    /// Number of kept tasks that had failed.
     pub failed: u64,
-    /// Successful tasks with an input that has changed.
+    /// Number of successful tasks with an input that has changed.
     pub with_older_input: u64,
     /// The first input that was found to have changed.
     pub changed_input: Option<String>,
-    /// Successful tasks with an output that is missing, or that another run overwrote.
+    /// Number of successful tasks with an output that is missing, or that another run overwrote.
     pub with_lost_output: u64,
-    /// Successes that only a job log knows, so that their inputs are unknown.
+    /// Number of successful tasks that are known only from a job log, so their inputs cannot be
+    /// compared.
     pub uncompared: u64,
-    /// Successes that an interrupted run was going to repeat.
+    /// Number of successful tasks that an interrupted run was going to repeat.
     pub unrepeated: u64,
     /// The run that was going to repeat the `unrepeated` tasks.
     pub interrupted_run: u64,
-    /// Whether an output at a site cannot be restored, because another program has changed it.
+    /// Whether an output in site storage cannot be recomputed, because another program has changed
+    /// the file.
     pub has_blocked_output: bool,
     /// Outputs that were edited outside Muster.
     pub edited: BTreeSet<String>,
     /// Edited outputs that will be overwritten, because their tasks run again.
     pub overwritten: BTreeSet<String>,
-    /// Files that have changed while tasks ran in place, and that may be inputs.
+    /// Files that changed while `--in-place` tasks ran, and that may be inputs.
     pub unclear: BTreeSet<String>,
-    /// Named directories that are too large to be compared.
+    /// Directories in the command that are too large to compare.
     pub too_large: BTreeSet<String>,
-    /// Changes to the other files in the directory of in-place tasks.
+    /// Changes in the directory of `--in-place` tasks to files that the command does not name.
     pub unnamed: UnnamedChanges,
     /// Warnings about sites and masters.
     pub warnings: Vec<String>,
 }
 
 impl KeptTasks {
-    /// Returns the end of the summary line, if kept tasks are older than a file that they may have read.
+    /// Returns a suffix for the summary line if kept tasks ran before a change to a file that they
+    /// may have read.
     pub fn describe_older_tasks(&self) -> String {
         let files = &self.unnamed.since_run;
         if files.is_empty() {
@@ -134,7 +137,7 @@ impl KeptTasks {
         let tasks = tasks
             .iter()
             .filter(|(count, _)| *count > 0)
-            .map(|(count, what)| format!("{} {what}", counted(count, "task")));
+            .map(|(count, message)| format!("{} {message}", counted(count, "task")));
         self.warnings
             .iter()
             .cloned()
@@ -142,19 +145,19 @@ impl KeptTasks {
             .chain(
                 files
                     .iter()
-                    .filter_map(|(paths, what)| about_files(paths, what)),
+                    .filter_map(|(paths, message)| about_files(paths, message)),
             )
             .collect()
     }
 }
 
-fn about_files(paths: &BTreeSet<String>, what: &str) -> Option<String> {
+fn about_files(paths: &BTreeSet<String>, message: &str) -> Option<String> {
     let count = if paths.len() > 1 {
         format!(" ({} files)", paths.len())
     } else {
         String::new()
     };
-    (!paths.is_empty()).then(|| format!("{}{count}: {what}", list_files(paths)))
+    (!paths.is_empty()).then(|| format!("{}{count}: {message}", list_files(paths)))
 }
 
 fn list_files(paths: &BTreeSet<String>) -> String {

@@ -1,4 +1,5 @@
-//! Plans a call of `muster.map`: decides which tasks a resume keeps or adopts, and records the others.
+//! Plans a call of Python's `muster.map`, and records its new tasks. On a resume, finished tasks
+//! are *kept*, and tasks that the master still has are *adopted* instead of being submitted again.
 //!
 //! The library's queue submits the tasks, because they may depend on its other tasks.
 
@@ -26,35 +27,34 @@ use crate::submit::submit_ensemble::join_blocking;
 #[derive(Debug)]
 pub struct MapCall {
     pub spec: Arc<MapSpec>,
-    /// The directory of in-place tasks.
+    /// The user's directory, if the tasks run there instead of in sandboxes.
     pub in_place: Option<InPlace>,
     /// Which earlier outcomes are reused.
     pub resumed: Resumed,
-    /// For each task, the newest run among its predecessors.
+    /// For each task, the highest run number among the tasks that it depends on.
     pub predecessor_runs: Vec<u64>,
-    /// The values of [`RunStart::command`] of all earlier steps.
+    /// The [`RunStart::command`] digests of all runs that this call depends on.
     pub earlier_commands: BTreeSet<u64>,
 }
 
-/// What the library has to do for a map.
+/// The result of planning a `muster.map` call.
 #[derive(Debug)]
 pub struct MapPlan {
     /// Records the tasks that the library submits.
     pub run: Arc<MapRun>,
     /// The tasks that do not run again, by their numbers in the map.
     pub earlier: BTreeMap<u64, EarlierRow>,
-    /// Warnings for the user.
     pub warnings: Vec<String>,
 }
 
 /// An earlier task that is reused for a row of a map.
 #[derive(Debug)]
 pub struct EarlierRow {
-    /// The run that has submitted the task.
+    /// The number of the run that submitted the task.
     pub run: u64,
     /// The directory of the outputs.
     pub output_dir: PathBuf,
-    /// The record of a success, or `None` if the master still has the task.
+    /// The record entries of a kept task, or `None` if the task is adopted.
     pub kept: Option<(PlannedTask, TaskEntry)>,
 }
 
@@ -70,7 +70,8 @@ impl MapCall {
             join_blocking(spawn_blocking(move || self.plan(master))).await?;
         if plan.ensemble.has_site_inputs(0) {
             let (ensemble, finder) = (Arc::clone(&plan.ensemble), client.data_finder());
-            // The queue reports a missing input when it submits the task.
+            // Ignore errors here, because the queue reports a missing input when it submits the
+            // task.
             join_blocking(spawn_blocking(move || {
                 drop(ensemble.find_site_inputs(finder))
             }))
@@ -79,18 +80,19 @@ impl MapCall {
         if resumed != Resumed::Nothing {
             plan = resume(client, plan, resumed, &mut warnings).await?;
         }
-        // A queue takes results only from its master.
+        // Do not recover results left on this host, because a queue can receive results only from
+        // its master.
         plan.adoption.recoverable.clear();
         plan.adoption.unplaced.clear();
         let adopted = adoption::adopt(client, &mut plan, &mut warnings)
             .await?
             .tasks;
-        let (mut records, mut earlier) = (
+        let (mut records, mut earlier_rows) = (
             RecordedTasks::without_index(dirs::state()?),
             BTreeMap::new(),
         );
         for (number, (run, planned, end)) in std::mem::take(&mut plan.adoption.kept_ends) {
-            earlier.insert(
+            earlier_rows.insert(
                 number,
                 EarlierRow {
                     run,
@@ -99,14 +101,14 @@ impl MapCall {
                 },
             );
         }
-        for open in &adopted {
-            if let Some(place) = open.place
+        for adopted_task in &adopted {
+            if let Some(place) = adopted_task.place
                 && let Some(planned) = records
-                    .find_at(place, open.task)?
-                    .and_then(|found| found.planned)
+                    .find_at(place, adopted_task.task)?
+                    .and_then(|recorded| recorded.planned)
             {
-                earlier.insert(
-                    open.number,
+                earlier_rows.insert(
+                    adopted_task.number,
                     EarlierRow {
                         run: place.0.run,
                         output_dir: plan.start.locate(&planned.place),
@@ -122,13 +124,14 @@ impl MapCall {
         run.begin_index(client)?;
         Ok(MapPlan {
             run: Arc::new(run),
-            earlier,
+            earlier: earlier_rows,
             warnings: warnings.0,
         })
     }
 
     fn plan(self, master: String) -> Result<(RunPlan, Warnings), CommandError> {
-        // A map has no job log. A unique name keeps a resume from cancelling the tasks of other calls.
+        // A map writes no job log, but a resume cancels unwanted tasks that have the same log path.
+        // Use a unique path to protect the tasks of other calls.
         let job_log = dirs::state()?.join(format!("map-{}", wall_ms()));
         let mut start = RunStart {
             master,

@@ -1,4 +1,5 @@
-//! Records the tasks of a `muster.map` while a library's queue submits and receives them.
+//! Writes the run record of a Python `muster.map` call while the library's queue submits its tasks
+//! and receives their results.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -27,9 +28,10 @@ use crate::records::submitted_tasks::{
 use crate::submit::submit_ensemble::join_blocking;
 use crate::{Client, MasterUse, TaskRange, to_ranges};
 
-/// The record of one map. Each open task holds a reference, and dropping the last one ends the record.
+/// The record of one `muster.map` call. Each unfinished task holds a reference, and dropping the
+/// last one writes the final entry.
 pub struct MapRun {
-    /// The number in `muster runs`.
+    /// The run number, as shown by `muster runs`.
     pub number: u64,
     /// The first line of the record.
     pub start: RunStart,
@@ -37,21 +39,22 @@ pub struct MapRun {
     output_dir: PlaceholderText,
     adopted: HashMap<u64, AdoptedTask>,
     writers: Mutex<Writers>,
-    /// A forked process must not end the record.
+    /// The process that created the record. A forked child must not finish it.
     pid: u32,
 }
 
 struct Writers {
     record: RecordWriter,
     ends: EndRecorder,
-    /// The list of a shared master's tasks.
+    /// The writer for the master's task index. Set only for a shared master.
     index: Option<SubmitRecorder>,
-    /// The tasks that `here` selects, each range with the number of its first row.
+    /// The tasks for the `here` selector (as in `muster wait here`). Each range is paired with the
+    /// number of its first row.
     selection: Vec<(u64, TaskRange)>,
     succeeded: u64,
 }
 
-/// A downloaded result of the task with the `number` in its map.
+/// The downloaded result of task `number` of a map.
 pub(crate) struct MapResult<'a> {
     pub number: u64,
     pub outcome: &'a Outcome,
@@ -70,10 +73,11 @@ impl MapRun {
     ) -> Result<MapRun, CommandError> {
         plan.start.tasks = plan.ensemble.unsubmitted_count();
         let mut record = create_record(&mut plan)?;
-        let mut ends = EndRecorder::new(records);
-        for (part, _) in adopted.iter().filter_map(|open| open.place) {
-            // The lock keeps another resume from adopting the same tasks.
-            ends.writer(part.run)?;
+        let mut outcome_recorder = EndRecorder::new(records);
+        for (part, _) in adopted.iter().filter_map(|adopted_task| adopted_task.place) {
+            // Lock the earlier run's record, so that another resume cannot take over the same
+            // tasks.
+            outcome_recorder.writer(part.run)?;
         }
         if plan.start.tasks == 0 {
             record.discard();
@@ -89,11 +93,11 @@ impl MapRun {
             let rows = recorder.read(&plan.ensemble, 0..plan.start.tasks);
             recorder.write(&plan.ensemble, rows)?;
         }
-        let earlier = adopted
+        let reused_tasks = adopted
             .iter()
-            .map(|open| (open.number, open.task))
+            .map(|adopted_task| (adopted_task.number, adopted_task.task))
             .chain(plan.adoption.kept_tasks);
-        let selection = earlier
+        let selection = reused_tasks
             .map(|(number, task)| (number, (task, task)))
             .collect();
         Ok(MapRun {
@@ -101,10 +105,10 @@ impl MapRun {
             start: plan.start,
             ensemble: plan.ensemble,
             output_dir: plan.output_dir,
-            adopted: adopted.iter().map(|open| (open.number, *open)).collect(),
+            adopted: adopted.iter().map(|adopted_task| (adopted_task.number, *adopted_task)).collect(),
             writers: Mutex::new(Writers {
                 record,
-                ends,
+                ends: outcome_recorder,
                 index: None,
                 selection,
                 succeeded: 0,
@@ -113,7 +117,7 @@ impl MapRun {
         })
     }
 
-    /// Begins to list the tasks for other commands, if these commands can reach the master.
+    /// Starts indexing the tasks if the master is shared, so that other commands can find them.
     pub(super) fn begin_index(&self, client: &Client) -> Result<(), CommandError> {
         if self.master_use() == MasterUse::Shared {
             let mut index = SubmitRecorder::begin(client, &self.start.master, client.master_id())?;
@@ -126,7 +130,7 @@ impl MapRun {
         self.add_submitted(client, &[])
     }
 
-    /// Returns the open task of an earlier run that stands for the task `number`.
+    /// Returns the earlier run's task that is reused for task `number`, if any.
     pub(crate) fn adopted_task(&self, number: u64) -> Option<TaskId> {
         Some(self.adopted.get(&number)?.task)
     }
@@ -158,7 +162,7 @@ impl MapRun {
             index.add(client, range, |_| None)?;
         }
         let consecutive =
-            tasks.chunk_by(|before, next| (before.0.0 + 1, before.1 + 1) == (next.0.0, next.1));
+            tasks.chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
         selection
             .extend(consecutive.map(|tasks| (tasks[0].1, (tasks[0].0, tasks[tasks.len() - 1].0))));
         if selection.is_empty() {
@@ -169,14 +173,14 @@ impl MapRun {
         last.write(client)
     }
 
-    /// Records results. For each one that could not be saved, returns the directory that keeps its
-    /// files, or `None` if the caller has to leave the result at the master.
+    /// Records results. For each result that could not be saved, returns the directory that holds
+    /// its files instead, or `None` if the caller must leave it at the master.
     pub(crate) async fn add_results(
         self: Arc<Self>,
         client: &Client,
         results: Vec<MapResult<'_>>,
     ) -> Result<BTreeMap<TaskId, Option<PathBuf>>, CommandError> {
-        let (mut unplaced, mut keepers, mut left) =
+        let (mut unplaced, mut fallback_dirs, mut left_at_master) =
             (UnplacedResults::default(), BTreeMap::new(), Vec::new());
         for result in results {
             let (id, outcome) = (result.outcome.task, result.outcome);
@@ -190,21 +194,21 @@ impl MapRun {
                 .await?
                 .remove(&id);
             if unplaced.tasks.contains(id) {
-                keepers.insert(
+                fallback_dirs.insert(
                     id,
                     unplaced.dir.as_ref().map(|dir| dir.join(id.to_string())),
                 );
                 if self.master_use() == MasterUse::Shared {
-                    left.extend(client.identify(id));
+                    left_at_master.extend(client.identify(id));
                     continue;
                 }
             }
             let row = self
                 .ensemble
                 .place_of(result.number)
-                .map(|at| EnsembleTask {
+                .map(|position| EnsembleTask {
                     ensemble: &self.ensemble,
-                    at,
+                    at: position,
                 });
             let task = DeliveredTask {
                 outcome,
@@ -218,8 +222,8 @@ impl MapRun {
             let place = self
                 .adopted
                 .get(&result.number)
-                .map_or(Some((RunPart::of(self.number), result.number)), |open| {
-                    open.place
+                .map_or(Some((RunPart::of(self.number), result.number)), |adopted_task| {
+                    adopted_task.place
                 });
             let mut writers = self.lock();
             writers.succeeded += u64::from(outcome.is_done() && kept.is_none());
@@ -231,14 +235,15 @@ impl MapRun {
                 kept.flatten().filter(|_| outcome.is_done()),
             );
         }
-        if !left.is_empty() {
-            SubmittedTasks::read(client.master_id())?.note_unplaced(left);
+        if !left_at_master.is_empty() {
+            SubmittedTasks::read(client.master_id())?.note_unplaced(left_at_master);
         }
-        // The blocking thread may also drop the last reference, which scans the directory.
+        // Move `self` to the blocking thread, because dropping the last reference scans the
+        // directory.
         for warning in join_blocking(spawn_blocking(move || self.lock().ends.write())).await {
             tracing::warn!("{warning}");
         }
-        Ok(keepers)
+        Ok(fallback_dirs)
     }
 
     fn master_use(&self) -> MasterUse {
@@ -265,9 +270,9 @@ impl Drop for MapRun {
         } else {
             ExitCode::Failed
         };
-        let scanned = writers.ends.scan_directories();
+        let scan_result = writers.ends.scan_directories();
         if let Err(error) =
-            scanned.and_then(|()| writers.record.add(&[RunEntry::Exit(exit as i32)]))
+            scan_result.and_then(|()| writers.record.add(&[RunEntry::Exit(exit as i32)]))
         {
             tracing::warn!(%error, "the end of a map could not be recorded");
         }

@@ -22,13 +22,13 @@ use crate::records::signer::{Signer, locate};
 use crate::records::submitted_tasks::RunPart;
 use crate::{Client, FileError};
 
-/// The directories of the tasks that one command receives.
+/// Chooses the output directories for the tasks that one command receives.
 pub(super) struct Origins {
     /// The directories from which this computer submitted the tasks.
     pub directories: BTreeSet<String>,
     /// Notes for the user.
     pub notes: Vec<String>,
-    /// The `--output-dir` of a wait.
+    /// The `--output-dir` of `muster wait`.
     given: Option<PathBuf>,
     here: String,
     signer: Option<Signer>,
@@ -42,7 +42,7 @@ pub(super) struct Route {
     pub origin: TaskOrigin,
     /// The task's recorded run, and its number in that run.
     pub place: Option<(RunPart, u64)>,
-    /// The outputs of a map that do not go to `dir`.
+    /// The renamed outputs of a `muster.map`, which do not go to `dir`.
     renamed: Vec<OutputDestination>,
 }
 
@@ -51,12 +51,12 @@ impl Route {
         if self.renamed.is_empty() {
             return Destinations::Below(self.dir.clone());
         }
-        let rest = OutputDestination {
+        let other_outputs = OutputDestination {
             name: WHOLE_DIRECTORY.to_owned(),
             path: Some(self.dir.clone()),
             required: false,
         };
-        Destinations::Declared(self.renamed.iter().cloned().chain([rest]).collect())
+        Destinations::Declared(self.renamed.iter().cloned().chain([other_outputs]).collect())
     }
 }
 
@@ -75,11 +75,11 @@ fn renamed_outputs(task: TaskInRun<'_>) -> Vec<OutputDestination> {
 }
 
 impl Origins {
-    pub fn new(given: Option<PathBuf>) -> Origins {
+    pub fn new(output_dir_override: Option<PathBuf>) -> Origins {
         Origins {
             directories: BTreeSet::new(),
             notes: Vec::new(),
-            given,
+            given: output_dir_override,
             here: text_of(std::env::current_dir().unwrap_or_default()),
             signer: None,
             has_named_origin: false,
@@ -87,7 +87,7 @@ impl Origins {
         }
     }
 
-    /// Notes the directories that outcomes carry.
+    /// Registers the submit directories in `outcomes` that this computer has signed.
     pub fn add_signed(&mut self, outcomes: &[Outcome]) {
         self.signer = self.signer.take().or_else(Signer::read);
         for outcome in outcomes {
@@ -95,43 +95,43 @@ impl Origins {
         }
     }
 
-    /// Chooses the route of a task that `own` has submitted, or else an earlier command.
+    /// Chooses where a task's result goes. `submitter` is set if this command submitted the task.
     pub fn route(
         &mut self,
         client: &Client,
         outcome: &Outcome,
-        own: Option<&Submitter>,
+        submitter: Option<&Submitter>,
         records: &mut RecordedTasks,
     ) -> Result<Route, FileError> {
         let (task, has_succeeded) = (outcome.task, outcome.is_done());
-        let place = own.map_or_else(
+        let place = submitter.map_or_else(
             || records.submitted.place_in_run(client, task),
-            |own| own.place_of(task),
+            |submitter| submitter.place_of(task),
         );
-        let found = place
+        let recorded_task = place
             .map(|place| records.find_at(place, task))
             .transpose()?
             .flatten();
         let mut origin = TaskOrigin {
-            submitted: found.map(|found| found.read_at.unwrap_or(found.run.start.file_time)),
-            recorded: found.map(|found| ResultSource {
-                run: found.run.number,
-                number: found.number,
+            submitted: recorded_task.map(|recorded_task| recorded_task.read_at.unwrap_or(recorded_task.run.start.file_time)),
+            recorded: recorded_task.map(|recorded_task| ResultSource {
+                run: recorded_task.run.number,
+                number: recorded_task.number,
                 task,
                 has_succeeded,
-                directory: found.run.start.directory_digest(),
+                directory: recorded_task.run.start.directory_digest(),
             }),
             is_interrupted: outcome.is_cancelled(),
             provenance: Provenance::Here,
         };
-        let renamed = found
+        let renamed = recorded_task
             .filter(|_| self.given.is_none())
             .map(renamed_outputs)
             .unwrap_or_default();
-        if let Some(own) = own {
+        if let Some(submitter) = submitter {
             let dir = local_path(
-                &own.ensemble
-                    .fill(&own.output_dir, own.rows.row(task).unwrap_or_default()),
+                &submitter.ensemble
+                    .fill(&submitter.output_dir, submitter.rows.row(task).unwrap_or_default()),
             );
             return Ok(Route {
                 dir,
@@ -140,8 +140,8 @@ impl Origins {
                 renamed,
             });
         }
-        let directory = found
-            .map(|found| found.run.start.directory.clone())
+        let directory = recorded_task
+            .map(|recorded_task| recorded_task.run.start.directory.clone())
             .or_else(|| self.signed_directory(outcome));
         origin.submitted = records
             .submitted
@@ -178,26 +178,27 @@ impl Origins {
             .then(|| dir.base.clone())
     }
 
-    /// Returns the local path of the `--output-dir` of a task's submit. Adds a note, once, if that
+    /// Returns the local path of the `--output-dir` given at submission. Adds a note, once, if that
     /// directory cannot be used on this computer.
     fn given_to_submit(&mut self, outcome: &Outcome) -> Option<PathBuf> {
-        let given = outcome
+        let output_dir = outcome
             .output_dir
             .as_ref()
             .filter(|dir| !dir.path.is_empty())?;
-        let found = locate(given, self.signer.as_ref());
-        if found.is_none() && !std::mem::replace(&mut self.has_named_foreign_dir, true) {
-            let path = escape_control(&os_text::display(&given.path));
+        let local_dir = locate(output_dir, self.signer.as_ref());
+        if local_dir.is_none() && !std::mem::replace(&mut self.has_named_foreign_dir, true) {
+            let path = escape_control(&os_text::display(&output_dir.path));
             self.notes.push(format!("--output-dir {path} was given on another computer; outputs go to the current directory"));
         }
-        found
+        local_dir
     }
 
-    /// Returns the directory of a task's submit, if the wait has submits of several directories.
-    /// Says once where outputs go, if the task comes from another directory.
+    /// Returns the task's submit directory as its destination, if the awaited tasks come from
+    /// several directories. Adds a note about the destination, once, if the task comes from another
+    /// directory.
     fn origin_as_place(&mut self, outcome: &Outcome, directory: &str) -> Option<PathBuf> {
         self.directories.insert(directory.to_owned());
-        let place =
+        let destination =
             Some(local_path(directory)).filter(|path| self.directories.len() > 1 && path.is_dir());
         let has_outputs = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. } if ran.outputs.iter().any(ReturnedFile::is_for_user));
         if has_outputs
@@ -205,7 +206,7 @@ impl Origins {
             && !std::mem::replace(&mut self.has_named_origin, true)
         {
             let directory = escape_control(&os_text::display(directory));
-            self.notes.push(match place {
+            self.notes.push(match destination {
                 Some(_) => {
                     format!("outputs go to the directories where their tasks were submitted, such as {directory}")
                 }
@@ -214,6 +215,6 @@ impl Origins {
                 ),
             });
         }
-        place
+        destination
     }
 }

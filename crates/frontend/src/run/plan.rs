@@ -18,7 +18,7 @@ use crate::records::run_index::RunIndex;
 use crate::records::run_record::RunStart;
 use crate::records::submitted_tasks::{OutputPatterns, RunPart, SubmitDescription};
 
-/// An ensemble, with all that its record says of it.
+/// The tasks of one command (its ensemble), with the metadata for the run's record.
 #[derive(Debug)]
 pub struct RunPlan {
     pub ensemble: Arc<Ensemble>,
@@ -26,45 +26,46 @@ pub struct RunPlan {
     pub start: RunStart,
     /// The directory of the outputs.
     pub output_dir: PlaceholderText,
-    /// Whether the user specified `output_dir`. A later wait then uses it from any directory.
+    /// Whether the user specified `output_dir`. A later `muster wait` then uses it, whichever
+    /// directory it runs in.
     pub has_output_dir: bool,
-    /// The tasks that the rows repeat, if the plan is a retry.
+    /// The tasks that are retried, if the plan is a retry.
     pub repeat: Option<Repeat>,
     /// Set for `muster retry --run`.
     pub(super) rest: Option<RestOfRun>,
-    /// For each task of a map, the newest run among its predecessors.
+    /// For each task of a `muster.map`, the highest run number among the tasks that it depends on.
     pub(super) predecessor_runs: Vec<u64>,
     pub(super) identities: TaskIdentities,
     pub(super) adoption: Adoption,
 }
 
-/// What a retry repeats.
+/// The earlier tasks that a retry repeats.
 #[derive(Debug)]
 pub struct Repeat {
-    /// The run that the new tasks join, if the earlier ones have a record.
+    /// The run to which the new tasks are added, if the earlier tasks have a record.
     pub run: Option<RunPart>,
-    /// The earlier task of each row.
+    /// The earlier task for each task in the plan.
     pub tasks: Vec<TaskId>,
     /// Whether only the files are sent, because the master repeats the tasks itself.
     pub is_amendment: bool,
 }
 
 impl RunPlan {
-    /// Plans the tasks that `spec` describes. Its filled texts are the directory of the outputs, and
-    /// the place of the files for streams.
+    /// Plans the tasks that `spec` describes. `spec.filled_texts` holds the output directory and,
+    /// optionally, the path pattern for stdout and stderr files.
     ///
     /// # Errors
     /// Fails if the description is invalid, or several tasks would write the same output.
     pub fn new(spec: &EnsembleSpec, mut start: RunStart) -> Result<RunPlan, CommandError> {
         let ensemble = Ensemble::new(spec)?;
-        let given = spec.filled_texts.first().map_or(".", String::as_str);
-        let output_dir = ensemble.parse_placeholders(given);
+        let output_dir_text = spec.filled_texts.first().map_or(".", String::as_str);
+        let output_dir = ensemble.parse_placeholders(output_dir_text);
         ensemble.check_outputs(&output_dir)?;
-        if let Some(place) = spec.filled_texts.get(1) {
+        if let Some(stream_path) = spec.filled_texts.get(1) {
             start.has_stream_files = true;
             start
                 .own_files
-                .push(start.recorded_text(place.split('{').next().unwrap_or(place)));
+                .push(start.recorded_text(stream_path.split('{').next().unwrap_or(stream_path)));
         }
         start.is_in_place = ensemble.in_place().is_some();
         (start.is_single, start.command) = (ensemble.is_single(), ensemble.command_digest());
@@ -91,7 +92,7 @@ impl RunPlan {
             ensemble: Arc::new(ensemble),
             start,
             output_dir,
-            has_output_dir: given != "." || spec.map.is_some(),
+            has_output_dir: output_dir_text != "." || spec.map.is_some(),
             repeat: None,
             rest: None,
             predecessor_runs: Vec::new(),
@@ -107,31 +108,32 @@ impl RunPlan {
         Arc::get_mut(&mut self.ensemble).expect("a plan is shared only while it is submitted")
     }
 
-    /// Finds the results that the workers of a killed run have left. Call it before this command
-    /// creates its own scratch directory, because that deletes the directories of dead commands.
+    /// Finds the results that the workers of a killed run have left. Call this before the command
+    /// creates its scratch directory, because doing so deletes the directories of dead commands.
     pub fn find_left_results(&mut self) {
         if !self.adoption.recoverable.is_empty() {
             self.adoption.left = UndeliveredResults::find(&self.start.locate(&self.start.job_log));
         }
     }
 
-    /// Leaves out the tasks that a master has already, for a dry run. Returns their description.
+    /// For a dry run, removes the tasks that a master already has, and returns a description of
+    /// them.
     pub fn leave_out_adopted(&mut self) -> Option<String> {
-        let open = std::mem::take(&mut self.adoption.open);
-        let rows = open
+        let adopted = std::mem::take(&mut self.adoption.open);
+        let rows = adopted
             .iter()
-            .filter_map(|open| self.ensemble.place_of(open.number))
+            .filter_map(|adopted| self.ensemble.place_of(adopted.number))
             .collect();
         self.ensemble_mut().skip(rows);
-        (!open.is_empty()).then(|| {
+        (!adopted.is_empty()).then(|| {
             muster_proto::task_set::describe_tasks(&crate::to_ranges(
-                open.iter().map(|open| open.task),
+                adopted.iter().map(|adopted| adopted.task),
             ))
         })
     }
 
-    /// Returns what `here` selects after a resume that had nothing to submit, if the master ran any
-    /// of the skipped tasks.
+    /// Returns the entry for the `here` selector after a resume that had nothing to submit, if this
+    /// master ran any of the skipped tasks.
     pub fn kept_selection(&self) -> Option<LastSubmit> {
         let kept = self.adoption.kept_tasks.iter();
         let mut selection = Vec::from_iter(kept.map(|&(number, task)| (number, (task, task))));
@@ -145,20 +147,20 @@ impl RunPlan {
         if self.new_task_count() == 0 {
             return None;
         }
-        let results = (0..self.ensemble.task_count().min(RECORDED_FILES_MAX as u64))
+        let output_dirs = (0..self.ensemble.task_count().min(RECORDED_FILES_MAX as u64))
             .filter(|_| self.has_output_dir);
-        let results = results
-            .map(|at| self.ensemble.fill(&self.output_dir, at))
+        let output_dirs = output_dirs
+            .map(|position| self.ensemble.fill(&self.output_dir, position))
             .filter(|dir| !is_current_dir(dir));
-        let own = self
+        let ignored_paths = self
             .start
             .own_files
             .iter()
             .chain(spec.argument_files())
             .cloned();
-        let own = Vec::from_iter(own.chain(results));
+        let ignored_paths = Vec::from_iter(ignored_paths.chain(output_dirs));
         self.ensemble
-            .sandbox_notice(&|| [own.clone(), self.earlier_results().unwrap_or_default()].concat())
+            .sandbox_notice(&|| [ignored_paths.clone(), self.earlier_results().unwrap_or_default()].concat())
     }
 
     /// Returns the files that recent runs of this command, or of its dependents, have delivered.
@@ -173,9 +175,9 @@ impl RunPlan {
             let is_related =
                 record.start.command == self.start.command || record.start.depends_on(&self.start);
             if is_related && record.start.tasks <= RECORDED_FILES_MAX as u64 {
-                let ends = record.read_ends(&|end| !end.delivered.is_empty())?;
+                let outcomes = record.read_ends(&|end| !end.delivered.is_empty())?;
                 paths.extend(
-                    ends.into_iter()
+                    outcomes.into_iter()
                         .flat_map(|end| end.delivered)
                         .map(|(path, _)| path),
                 );
@@ -203,7 +205,8 @@ pub fn table_digest(ensemble: &Ensemble) -> u64 {
     u64::from_le_bytes(digest)
 }
 
-/// Inputs and outputs of one submit that are recorded, so that `wait` can name unsent files.
+/// Maximum number of inputs and outputs recorded per submit. `muster wait` uses them to report
+/// files that were not uploaded.
 const RECORDED_FILES_MAX: usize = 4_000;
-/// Limits the records that are read for the notice about unsent files.
+/// Maximum number of records that are read for the notice about files that are not uploaded.
 const RECENT_RUNS_MAX: usize = 20;

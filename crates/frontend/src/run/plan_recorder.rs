@@ -19,7 +19,7 @@ use crate::records::run_record::{PlannedTask, RecordWriter, RunEntry, RunStart};
 use crate::records::submitted_tasks::RunPart;
 use crate::records::{dirs, snapshots};
 
-/// Writes the planned tasks of one ensemble. Its methods block while files are read.
+/// Writes a run's planned tasks to its record. Its methods block while files are read.
 #[derive(Debug)]
 pub(crate) struct PlanRecorder {
     writer: RecordWriter,
@@ -27,12 +27,13 @@ pub(crate) struct PlanRecorder {
     identities: TaskIdentities,
     versions: TaskVersions,
     output_dir: PlaceholderText,
-    /// The files of all tasks, until they are recorded.
+    /// The files that all tasks share, until they are recorded.
     shared: Option<FileSet>,
     directories: HashSet<u64>,
-    /// For a retry, the tasks as first submitted, because the retry may have different variables.
+    /// For a retry, the tasks as first submitted. Their identities are reused, because the retry
+    /// may have different variables.
     originals: HashMap<u64, PlannedTask>,
-    /// The row after the last one that was recorded.
+    /// The position after the last recorded task.
     pub(super) rows_end: u64,
     /// The digests of the files that the last [`PlanRecorder::read`] has hashed.
     pub(crate) digests: crate::records::fingerprint::HashedFiles,
@@ -49,7 +50,7 @@ impl PlanRecorder {
         if start.is_in_place {
             snapshots::write_start(&state, part, start)?;
         }
-        let repeated = part
+        let original_run = part
             .read_at
             .map(|_| RecordedRun::read(&state, part.run))
             .transpose()?;
@@ -61,7 +62,7 @@ impl PlanRecorder {
             output_dir,
             shared: None,
             directories: HashSet::new(),
-            originals: repeated
+            originals: original_run
                 .flatten()
                 .map(|run| run.planned)
                 .unwrap_or_default(),
@@ -70,12 +71,12 @@ impl PlanRecorder {
         })
     }
 
-    /// Takes the fingerprints of the files that all tasks share.
+    /// Fingerprints the files that all tasks share.
     pub(super) fn read_shared(&mut self, ensemble: &Ensemble) {
         self.shared = Some(self.versions.read(ensemble, None));
     }
 
-    /// Takes the fingerprints of the own files of some rows.
+    /// Fingerprints the per-task files of the tasks at positions `rows`.
     pub(crate) fn read(&mut self, ensemble: &Ensemble, rows: Range<u64>) -> Vec<(u64, FileSet)> {
         let rows = Vec::from_iter(rows);
         self.digests.clear();
@@ -83,56 +84,57 @@ impl PlanRecorder {
         rows.into_iter().zip(sets).collect()
     }
 
-    /// Records rows, after the sites have been asked for the inputs that they have.
+    /// Records the tasks in `rows`. Call this after their inputs in site storage have been looked
+    /// up.
     pub(crate) fn write(
         &mut self,
         ensemble: &Ensemble,
         rows: Vec<(u64, FileSet)>,
     ) -> Result<(), FileError> {
-        let new = self
+        let new_directories = self
             .versions
             .directories
             .drain()
             .filter(|(fingerprint, _)| self.directories.insert(*fingerprint));
         let mut entries = Vec::from_iter(
-            new.map(|(fingerprint, listing)| RunEntry::Directory(fingerprint, listing)),
+            new_directories.map(|(fingerprint, listing)| RunEntry::Directory(fingerprint, listing)),
         );
         let (read_at, options) = (self.part.read_at, ensemble.options_digest());
         if let Some(mut shared) = self.shared.take() {
             ensemble.add_site_digests(&mut shared);
             entries.push(RunEntry::Shared(read_at, shared));
         }
-        for (at, mut files) in rows {
+        for (position, mut files) in rows {
             ensemble.add_site_digests(&mut files);
-            let place = Some(ensemble.fill(&self.output_dir, at))
-                .filter(|place| place != "." && ensemble.in_place().is_none());
-            let number = ensemble.number_of(at);
+            let output_dir = Some(ensemble.fill(&self.output_dir, position))
+                .filter(|output_dir| output_dir != "." && ensemble.in_place().is_none());
+            let number = ensemble.number_of(position);
             entries.push(RunEntry::Planned(PlannedTask {
                 number,
                 identity: self.identity(ensemble, number),
-                command: recorded_command(ensemble, at),
-                place: place.unwrap_or_default(),
-                outputs: ensemble.results_of(at, OutputLocation::Master),
-                renamed_outputs: ensemble.renamed_outputs(at),
-                site_outputs: ensemble.results_of(at, OutputLocation::Site),
-                destinations: ensemble.destinations_at(at),
+                command: recorded_command(ensemble, position),
+                place: output_dir.unwrap_or_default(),
+                outputs: ensemble.results_of(position, OutputLocation::Master),
+                renamed_outputs: ensemble.renamed_outputs(position),
+                site_outputs: ensemble.results_of(position, OutputLocation::Site),
+                destinations: ensemble.destinations_at(position),
                 files: Some(files),
                 read_at,
-                options: read_at.is_none().then(|| options_of(ensemble, options, at)),
+                options: read_at.is_none().then(|| options_of(ensemble, options, position)),
             }));
-            self.rows_end = at + 1;
+            self.rows_end = position + 1;
         }
         self.writer.add(&entries)
     }
 
-    /// Records that rows were not submitted after all.
+    /// Records that the tasks at positions `rows` were not submitted after all.
     pub(super) fn withdraw(
         &mut self,
         ensemble: &Ensemble,
         rows: impl Iterator<Item = u64>,
     ) -> Result<(), FileError> {
         let entries = Vec::from_iter(
-            rows.map(|at| RunEntry::Withdrawn(self.identity(ensemble, ensemble.number_of(at)))),
+            rows.map(|position| RunEntry::Withdrawn(self.identity(ensemble, ensemble.number_of(position)))),
         );
         self.writer.add(&entries)
     }
@@ -146,25 +148,25 @@ impl PlanRecorder {
 }
 
 /// Returns the digest of a task's options, given the `shared` digest of the common options.
-pub(super) fn options_of(ensemble: &Ensemble, shared: u64, at: u64) -> u64 {
+pub(super) fn options_of(ensemble: &Ensemble, shared: u64, position: u64) -> u64 {
     if ensemble.has_row_requests() {
-        short_digest(&(shared, ensemble.request_words(at)))
+        short_digest(&(shared, ensemble.request_words(position)))
     } else {
         shared
     }
 }
 
-/// Returns the command of a task as records have it. A digest stands for the end of a long
-/// argument, so that a script on the command line is not stored again for each task.
-pub(super) fn recorded_command(ensemble: &Ensemble, at: u64) -> String {
-    let mut arguments = ensemble.given_command_of(at);
-    for long in arguments
+/// Formats a task's command for the record. Long arguments are shortened to a prefix and a digest,
+/// so that an inline script is not stored again for each task.
+pub(super) fn recorded_command(ensemble: &Ensemble, position: u64) -> String {
+    let mut arguments = ensemble.given_command_of(position);
+    for long_argument in arguments
         .iter_mut()
         .filter(|argument| argument.len() > ARGUMENT_BYTES_MAX)
     {
-        let digest = blake3::hash(long.as_bytes()).to_hex();
-        let start = String::from_iter(long.chars().take(CUT_ARGUMENT_CHARS));
-        *long = format!("{start}... ({} bytes, {})", long.len(), &digest[..16]);
+        let digest = blake3::hash(long_argument.as_bytes()).to_hex();
+        let start = String::from_iter(long_argument.chars().take(CUT_ARGUMENT_CHARS));
+        *long_argument = format!("{start}... ({} bytes, {})", long_argument.len(), &digest[..16]);
     }
     quote_line(&arguments)
 }

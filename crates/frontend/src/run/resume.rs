@@ -1,7 +1,10 @@
-//! Decides whether each planned task is skipped, adopted or run again (U2).
+//! Decides for each planned task whether its earlier outcome is *kept*, an earlier task still at
+//! the master is *adopted*, or the task runs again. These rules make reruns correct and avoid
+//! repeated work (guarantee U2).
 //!
-//! Finished tasks are found in the records, and open tasks at the master. The decision has no side
-//! effects, so `--dry-run` uses it too.
+//! Tasks are matched across runs by their *identity*, a digest of the command and its file names.
+//! Finished tasks are found in the local records, and open (unfinished) tasks at the master. The
+//! decision has no side effects, so `--dry-run` uses it too.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
@@ -32,28 +35,31 @@ use crate::{Client, FileError};
 /// The task outcomes in a job log.
 #[derive(Debug, Default)]
 pub struct LoggedEnds {
-    /// Whether each task that has ended has succeeded, by its place in the ensemble.
+    /// Whether each finished task succeeded, keyed by its position in the ensemble.
     pub ends: BTreeMap<u64, bool>,
-    /// Whether the user has named the log. It then decides which tasks have ended.
+    /// Whether the user gave the log explicitly. If so, it overrides the records on which tasks
+    /// have finished.
     pub is_named: bool,
 }
 
-/// What is known of the earlier tasks of a plan.
+/// What is known about the earlier runs of a plan's tasks.
 #[derive(Debug)]
 pub struct Resume {
     resumed: Resumed,
     earlier: EarlierRuns,
-    /// The identities of the wanted tasks that have a history, by their places in the ensemble.
+    /// The identities of the planned tasks that have run before, keyed by position.
     wanted: BTreeMap<u64, u64>,
-    /// The last task of each identity at the plan's master, with its run and its number there.
+    /// The latest task of each identity at the plan's master, with its run and its number in that
+    /// run.
     at_master: HashMap<u64, (TaskId, RunPlace)>,
-    /// The identities whose recorded end is that of a task at this master.
+    /// The identities whose recorded outcome came from this master.
     ended_at_master: HashSet<u64>,
     /// The recorded run of each of the plan's predecessors.
     predecessor_runs: BTreeMap<TaskId, u64>,
     /// The states of the tasks that are open, or whose results the master still has.
     pending: HashMap<TaskId, KnownState>,
-    /// The pending tasks of a killed run of an earlier release: the unchanged ones, and the others.
+    /// The pending tasks of a killed run from an earlier release: those that match a planned task,
+    /// by position, and the rest.
     unrecorded: (BTreeMap<u64, TaskId>, TaskSet),
     stored: CheckedOutputs,
     /// Successful in-place tasks whose files may be corrupt. They count as failed.
@@ -68,23 +74,23 @@ impl Resume {
     /// # Errors
     /// Fails if a record cannot be read, or another command is working on some of the tasks.
     pub fn read(plan: &mut RunPlan, resumed: Resumed) -> Result<Resume, CommandError> {
-        let (earlier, mut wanted) = (
+        let (earlier, mut planned_identities) = (
             read_scanned_runs(&dirs::state()?, &plan.start.directory)?,
             BTreeMap::new(),
         );
         plan.start.is_resume = true;
         let movable = 1..=plan.ensemble.task_count().min(TaskIdentities::MOVABLE_MAX);
-        let later = earlier
+        let high_numbers = earlier
             .numbers
             .iter()
             .copied()
             .filter(|number| *number > TaskIdentities::MOVABLE_MAX);
-        for number in movable.chain(later) {
-            if wanted.len() == earlier.tasks.len() {
+        for number in movable.chain(high_numbers) {
+            if planned_identities.len() == earlier.tasks.len() {
                 break;
             }
             let identity = plan.identities.of(&plan.ensemble, number);
-            let Some((at, task)) = plan
+            let Some((position, task)) = plan
                 .ensemble
                 .place_of(number)
                 .zip(earlier.tasks.get(&identity))
@@ -104,12 +110,12 @@ impl Resume {
                     ),
                 ));
             }
-            wanted.insert(at, identity);
+            planned_identities.insert(position, identity);
         }
         Ok(Resume {
             resumed,
             earlier,
-            wanted,
+            wanted: planned_identities,
             at_master: HashMap::new(),
             ended_at_master: HashSet::new(),
             predecessor_runs: BTreeMap::new(),
@@ -121,7 +127,8 @@ impl Resume {
         })
     }
 
-    /// Returns whether the records alone cannot tell what is left to do.
+    /// Returns whether the master must be asked, because the records alone do not show what is left
+    /// to do.
     pub fn needs_master(&self, plan: &RunPlan) -> bool {
         let is_done = |task: &TaskHistory| {
             task.open.is_none()
@@ -179,14 +186,15 @@ impl Resume {
                     .is_none_or(|(end, _)| end.task != *task)
         });
         let tasks: TaskSet = unfinished.map(|(_, (task, _))| (*task, *task)).collect();
-        for found in client.task_states(&tasks).await? {
-            // An older master does not report what it has delivered, so the records decide.
-            if found.state == KnownState::Open
-                || found.is_undelivered
-                || !client.stores_submits() && found.state != KnownState::Forgotten
+        for entry in client.task_states(&tasks).await? {
+            // An older master does not report what it has delivered, so treat any task without a
+            // recorded outcome as pending.
+            if entry.state == KnownState::Open
+                || entry.is_undelivered
+                || !client.stores_submits() && entry.state != KnownState::Forgotten
             {
                 self.pending
-                    .extend(tasks_of(found.range).map(|task| (task, found.state)));
+                    .extend(tasks_of(entry.range).map(|task| (task, entry.state)));
             }
         }
         self.unrecorded = legacy::find_open_tasks(
@@ -198,10 +206,11 @@ impl Resume {
         .await?;
         if !self.wanted.is_empty() && plan.ensemble.has_site_inputs(0) {
             let (ensemble, finder) = (Arc::clone(&plan.ensemble), client.data_finder());
-            let unknown =
+            let lookup_error =
                 join_blocking(spawn_blocking(move || ensemble.find_site_inputs(finder))).await;
-            // Otherwise the tasks would be repeated only to fail.
-            unknown
+            // With `--resume-changed`, fail now if a site input cannot be checked. Otherwise its
+            // tasks would run again only to fail.
+            lookup_error
                 .filter(|_| self.resumed == Resumed::Unchanged)
                 .map_or(Ok(()), Err)?;
         }
@@ -213,21 +222,22 @@ impl Resume {
         Ok(())
     }
 
-    /// Submits the tasks that write kept outputs to sites' storage, so that [`Resume::ask`] finds them.
+    /// Submits tasks that retry earlier failed writes to site storage, so that [`Resume::ask`]
+    /// finds them.
     ///
     /// # Errors
     /// Fails if the master cannot be reached.
     pub async fn store_kept_outputs(&self, client: &Client) -> Result<(), CommandError> {
-        let there = self.find_at(client).await?;
+        let master_tasks = self.find_at(client).await?;
         let tasks = self
             .wanted
             .values()
-            .filter_map(|identity| there.get(identity))
+            .filter_map(|identity| master_tasks.get(identity))
             .map(|(task, _)| (*task, *task));
         super::store_again(client, &tasks.collect()).await.map(drop)
     }
 
-    /// Returns the other masters that may still have wanted tasks.
+    /// Returns the names of other masters that may still have some of the planned tasks.
     pub fn other_masters(&self, plan: &RunPlan) -> BTreeSet<&str> {
         let names = self
             .open_elsewhere()
@@ -237,28 +247,28 @@ impl Resume {
             .collect()
     }
 
-    /// Checks that another master works on none of the wanted tasks.
+    /// Checks that another master is not working on any of the planned tasks.
     ///
     /// # Errors
     /// Fails if the other master is working on one of the tasks, or cannot be reached.
     pub async fn check_other_master(&self, client: &Client) -> Result<(), CommandError> {
-        let there = self.find_at(client).await?;
+        let master_tasks = self.find_at(client).await?;
         let open = BTreeMap::from_iter(
             self.open_elsewhere()
-                .filter_map(|(identity, run)| Some((there.get(&identity)?.0, run))),
+                .filter_map(|(identity, run)| Some((master_tasks.get(&identity)?.0, run))),
         );
         let mut states = client
             .task_states(&open.keys().map(|task| (*task, *task)).collect())
             .await?;
-        states.retain(|found| {
-            found.state == KnownState::Open
-                || found.is_undelivered && found.state == KnownState::Done
+        states.retain(|entry| {
+            entry.state == KnownState::Open
+                || entry.is_undelivered && entry.state == KnownState::Done
         });
-        let Some(run) = states.first().map(|found| open[&found.range.0]) else {
+        let Some(run) = states.first().map(|entry| open[&entry.range.0]) else {
             return Ok(());
         };
         let (tasks, name) = (
-            describe_tasks(&Vec::from_iter(states.iter().map(|found| found.range))),
+            describe_tasks(&Vec::from_iter(states.iter().map(|entry| entry.range))),
             &run.start.master,
         );
         let option = if name.contains(':') {
@@ -295,16 +305,16 @@ impl Resume {
     }
 
     fn find_in(&self, client: &Client, index: &SubmittedTasks) -> HashMap<u64, (TaskId, RunPlace)> {
-        let by_place = index.last_tasks(
+        let by_run_and_number = index.last_tasks(
             client,
             &self.earlier.runs.iter().map(|run| run.number).collect(),
         );
-        let found = self.earlier.tasks.iter().filter_map(|(identity, task)| {
+        let entries = self.earlier.tasks.iter().filter_map(|(identity, task)| {
             let Submitted { run, planned } = task.last.as_ref()?;
-            let (task, part) = by_place.get(&(self.earlier.runs[*run].number, planned.number))?;
+            let (task, part) = by_run_and_number.get(&(self.earlier.runs[*run].number, planned.number))?;
             Some((*identity, (*task, (*part, planned.number))))
         });
-        found.collect()
+        entries.collect()
     }
 
     fn last_unfinished_step(&self) -> Option<u64> {
@@ -347,7 +357,7 @@ impl Resume {
             resume: &self,
             plan,
         };
-        let known = BTreeSet::from_iter(
+        let known_positions = BTreeSet::from_iter(
             self.wanted
                 .keys()
                 .chain(logged.ends.keys())
@@ -356,13 +366,13 @@ impl Resume {
         );
         let skipped = if let Some(rest) = &plan.rest {
             (0..plan.ensemble.task_count())
-                .filter(|at| decision.is_finished(*at, &rest.rows))
+                .filter(|position| decision.is_finished(*position, &rest.rows))
                 .collect()
         } else {
             decision.drop_unwanted();
-            known
+            known_positions
                 .into_iter()
-                .filter(|at| decision.is_kept(*at, logged))
+                .filter(|position| decision.is_kept(*position, logged))
                 .collect()
         };
         let Decision {
@@ -382,7 +392,8 @@ impl Resume {
                 .iter()
                 .flat_map(|run| run.start.predecessors.iter().copied()),
         );
-        // New tasks share their limit with the adopted ones.
+        // Join the earlier submit, so that the new tasks share its concurrency and rate limits with
+        // the adopted tasks.
         if let Some(key) = joined
             .and_then(|run| self.earlier.runs[run].start.key)
             .filter(|_| plan.ensemble.has_shared_limits())
@@ -395,10 +406,10 @@ impl Resume {
     }
 }
 
-fn refuse(run: &EarlierRun, why: &str) -> CommandError {
+fn refuse(run: &EarlierRun, reason: &str) -> CommandError {
     FileError::new(
         &run.path,
-        io::Error::other(format!("run {} {why}", run.number)),
+        io::Error::other(format!("run {} {reason}", run.number)),
     )
     .into()
 }
@@ -410,28 +421,30 @@ struct Decision<'a> {
     comparison: Comparison<'a>,
     adoption: Adoption,
     options: u64,
-    /// A run whose tasks are adopted.
+    /// The index of a run whose tasks are adopted.
     joined: Option<usize>,
     kept_parts: KeptParts,
-    /// The newest run of predecessors whose results will change the input `.` of every task.
+    /// The newest unfinished run that this one depends on. Set only with `--input .`, where its
+    /// results change every task's input.
     unfinished_step: Option<u64>,
 }
 
 impl Decision<'_> {
-    /// Decides what to do with the task at `at`, and returns whether its earlier outcome is kept.
-    fn is_kept(&mut self, at: u64, logged: &LoggedEnds) -> bool {
-        let (resume, number) = (self.resume, self.plan.ensemble.number_of(at));
-        let identity = resume.wanted.get(&at);
+    /// Decides what to do with the task at `position`, and returns whether its earlier outcome is kept.
+    fn is_kept(&mut self, position: u64, logged: &LoggedEnds) -> bool {
+        let (resume, number) = (self.resume, self.plan.ensemble.number_of(position));
+        let identity = resume.wanted.get(&position);
         let history = identity.map(|identity| &resume.earlier.tasks[identity]);
-        if let Some(state) = self.adopt_pending(at) {
-            // A task that was cancelled before it started leaves an older success as it is.
+        if let Some(state) = self.adopt_pending(position) {
+            // If the pending task was cancelled, go on, because an older success may still be
+            // valid.
             if state != EarlierTask::Absent {
                 return false;
             }
         } else if let Some(&task) = resume
             .unrecorded
             .0
-            .get(&at)
+            .get(&position)
             .filter(|_| history.is_none_or(|history| history.end.is_none()))
         {
             self.adoption.open.push(AdoptedTask {
@@ -442,12 +455,12 @@ impl Decision<'_> {
             });
             return false;
         }
-        let (mut state, edited) = self.judge_end(at, history, logged);
+        let (mut state, edited) = self.judge_end(position, history, logged);
         let end = history.and_then(|history| history.end.as_ref());
-        let own_task = self.ended_task(at);
+        let master_task = self.ended_task(position);
         if state == EarlierTask::Succeeded
             && end.is_some_and(|(_, submitted)| {
-                self.has_newer_predecessor(number, own_task, submitted)
+                self.has_newer_predecessor(number, master_task, submitted)
                     || self.unfinished_step > Some(resume.earlier.runs[submitted.run].number)
             })
         {
@@ -458,7 +471,7 @@ impl Decision<'_> {
         let is_outdated = matches!(state, EarlierTask::OlderInput | EarlierTask::LostOutput);
         if runs_again(state, resume.resumed) || is_unrepeated && is_outdated {
             self.comparison.kept.overwritten.extend(edited);
-            history.inspect(|history| self.recover(at, history));
+            history.inspect(|history| self.recover(position, history));
             return false;
         }
         let kept = &mut self.comparison.kept;
@@ -484,78 +497,79 @@ impl Decision<'_> {
         }
         self.adoption
             .kept_tasks
-            .extend(own_task.map(|task| (number, task)));
+            .extend(master_task.map(|task| (number, task)));
         true
     }
 
-    /// Decides for `muster retry --run`, which runs the `unfinished` rows whatever other runs did.
-    fn is_finished(&mut self, at: u64, unfinished: &BTreeSet<u64>) -> bool {
+    /// The counterpart of `is_kept` for `muster retry --run`, which runs exactly the `unfinished`
+    /// tasks, regardless of other runs.
+    fn is_finished(&mut self, position: u64, unfinished: &BTreeSet<u64>) -> bool {
         let resume = self.resume;
-        if !unfinished.contains(&at) {
+        if !unfinished.contains(&position) {
             let task = self
-                .ended_task(at)
-                .map(|task| (self.plan.ensemble.number_of(at), task));
+                .ended_task(position)
+                .map(|task| (self.plan.ensemble.number_of(position), task));
             self.adoption.kept_tasks.extend(task);
             return true;
         }
-        if self.adopt_pending(at).is_none()
-            && let Some(identity) = resume.wanted.get(&at)
+        if self.adopt_pending(position).is_none()
+            && let Some(identity) = resume.wanted.get(&position)
         {
-            self.recover(at, &resume.earlier.tasks[identity]);
+            self.recover(position, &resume.earlier.tasks[identity]);
         }
         false
     }
 
-    /// Returns the master's number of the task whose end is recorded for the row `at`.
-    fn ended_task(&self, at: u64) -> Option<TaskId> {
+    /// Returns the master's id of the task whose outcome is recorded for `position`.
+    fn ended_task(&self, position: u64) -> Option<TaskId> {
         let identity = self
             .resume
             .ended_at_master
-            .get(self.resume.wanted.get(&at)?)?;
+            .get(self.resume.wanted.get(&position)?)?;
         Some(self.resume.earlier.tasks[identity].end.as_ref()?.0.task)
     }
 
-    /// Calls [`Decision::adopt`] if the master has an open task or a result for the row `at`.
-    fn adopt_pending(&mut self, at: u64) -> Option<EarlierTask> {
+    /// Calls [`Decision::adopt`] if the master has an open task or an undelivered result for `position`.
+    fn adopt_pending(&mut self, position: u64) -> Option<EarlierTask> {
         let resume = self.resume;
-        let identity = resume.wanted.get(&at)?;
+        let identity = resume.wanted.get(&position)?;
         let &(task, place) = resume.at_master.get(identity)?;
         let last = resume.earlier.tasks[identity].last.as_ref()?;
         (resume.pending.contains_key(&task) && !resume.unrecorded.1.contains(task))
-            .then(|| self.adopt(at, task, place, last))
+            .then(|| self.adopt(position, task, place, last))
     }
 
     /// Adopts or replaces a task that the master has. Returns its state.
     fn adopt(
         &mut self,
-        at: u64,
+        position: u64,
         task: TaskId,
         place: RunPlace,
         submitted: &Submitted,
     ) -> EarlierTask {
         let (resume, ensemble) = (self.resume, &self.plan.ensemble);
-        let (number, known) = (ensemble.number_of(at), resume.pending[&task]);
-        let can_update = known == KnownState::Open
+        let (number, master_state) = (ensemble.number_of(position), resume.pending[&task]);
+        let can_update = master_state == KnownState::Open
             && resume.fixed_options.is_some()
             && resume.fixed_options == resume.earlier.runs[submitted.run].start.fixed_options;
         // Changed options, such as more memory or time, do not invalidate a successful task.
-        let has_other_options = known != KnownState::Done
+        let has_other_options = master_state != KnownState::Done
             && submitted
                 .planned
                 .options
-                .is_some_and(|options| options != options_of(ensemble, self.options, at));
-        let state = if known == KnownState::Cancelled {
+                .is_some_and(|options| options != options_of(ensemble, self.options, position));
+        let state = if master_state == KnownState::Cancelled {
             EarlierTask::Absent
         } else if has_other_options && !can_update
             || self.has_newer_predecessor(number, Some(task), submitted)
-            || self.is_outdated(at, submitted)
-            || known == KnownState::Done
+            || self.is_outdated(position, submitted)
+            || master_state == KnownState::Done
                 && resume.resumed == Resumed::Unchanged
                 && self.plan.start.is_in_place
-                && ensemble.lacks_output(at, &self.plan.output_dir)
+                && ensemble.lacks_output(position, &self.plan.output_dir)
         {
             EarlierTask::OpenOutdated
-        } else if known == KnownState::Failed {
+        } else if master_state == KnownState::Failed {
             EarlierTask::Failed
         } else {
             EarlierTask::Open
@@ -566,10 +580,10 @@ impl Decision<'_> {
             self.adoption.unsuccessful.insert(task);
         } else {
             let limit = resume.earlier.runs[submitted.run].start.running_max;
-            if known == KnownState::Open
+            if master_state == KnownState::Open
                 && ensemble
                     .running_max()
-                    .is_some_and(|wanted| Some(wanted) != limit)
+                    .is_some_and(|new_limit| Some(new_limit) != limit)
             {
                 self.adoption.with_other_limit.insert(task);
             }
@@ -584,8 +598,9 @@ impl Decision<'_> {
         state
     }
 
-    /// Notes a task of an embedded federation whose result may be on this host.
-    fn recover(&mut self, at: u64, history: &TaskHistory) {
+    /// Marks a task of an earlier local run as recoverable, if its result may still be on this
+    /// host.
+    fn recover(&mut self, position: u64, history: &TaskHistory) {
         let (runs, start) = (&self.resume.earlier.runs, &self.plan.start);
         let unplaced = history
             .end
@@ -601,9 +616,9 @@ impl Decision<'_> {
             .map(|(_, submitted)| submitted)
             .or(history.open.as_ref().filter(is_last));
         if let Some(submitted) = submitted
-            .filter(|submitted| start.master.is_empty() && !self.is_outdated(at, submitted))
+            .filter(|submitted| start.master.is_empty() && !self.is_outdated(position, submitted))
         {
-            let number = self.plan.ensemble.number_of(at);
+            let number = self.plan.ensemble.number_of(position);
             self.adoption.recoverable.insert(
                 number,
                 (
@@ -617,14 +632,14 @@ impl Decision<'_> {
         }
     }
 
-    fn is_outdated(&mut self, at: u64, submitted: &Submitted) -> bool {
+    fn is_outdated(&mut self, position: u64, submitted: &Submitted) -> bool {
         let compares_all = self.resume.resumed == Resumed::Unchanged;
-        self.comparison.is_outdated(at, submitted, compares_all)
+        self.comparison.is_outdated(position, submitted, compares_all)
             || compares_all && self.comparison.is_overtaken(submitted)
     }
 
-    /// Returns whether a predecessor was submitted again after the earlier task of the row `number`.
-    /// Without that task's number at this master, the numbers of the runs decide.
+    /// Returns whether a predecessor of task `number` was resubmitted after that task's earlier
+    /// run. Compares task ids if `task` is known at this master, and run numbers otherwise.
     fn has_newer_predecessor(
         &self,
         number: u64,
@@ -643,30 +658,32 @@ impl Decision<'_> {
                 })
     }
 
-    /// Joins what the records and the job log say of a task. Also returns its edited outputs.
+    /// Determines a task's state from the records and the job log. Also returns its edited outputs.
     ///
-    /// A named job log decides what has ended. Otherwise the log only counts for tasks that no record
-    /// has, because an earlier release has run them.
+    /// An explicitly given job log decides which tasks have finished. Otherwise the log is used
+    /// only for tasks without a record, which an earlier release ran.
     fn judge_end(
         &mut self,
-        at: u64,
+        position: u64,
         history: Option<&TaskHistory>,
         log: &LoggedEnds,
     ) -> (EarlierTask, Vec<String>) {
-        let (resume, plan, logged) = (self.resume, self.plan, log.ends.get(&at).copied());
+        let (resume, plan, logged) = (self.resume, self.plan, log.ends.get(&position).copied());
         let recorded = history.map(|history| history.end.as_ref());
         let success = recorded.flatten().filter(|(end, _)| end.failure.is_none());
         let last_of_command = || {
             resume
                 .earlier
-                .has_succeeded(&recorded_command(&plan.ensemble, at))
+                .has_succeeded(&recorded_command(&plan.ensemble, position))
         };
         let has_succeeded = match recorded {
             Some(Some((end, _))) if end.kept.is_some() => None,
             Some(end) if !log.is_named => end.map(|_| success.is_some()),
-            // The log entry has the same command, but belongs to a different or earlier task.
+            // Ignore the log entry: it has the same command, but belongs to a different or earlier
+            // task.
             None | Some(None) if last_of_command().is_some() => None,
-            // The log has only the last task with this command, which may have had other options.
+            // Trust the record, because the log has only the last task with this command, which may
+            // have had other options.
             Some(Some(_)) if logged == last_of_command() => Some(success.is_some()),
             Some(_) | None => logged,
         };
@@ -674,23 +691,24 @@ impl Decision<'_> {
             (None, _) => EarlierTask::Absent,
             (Some(false), _) => EarlierTask::Failed,
             (Some(true), Some((end, _)))
-                if self.ended_task(at).is_some() && resume.overlapped.contains(&end.task) =>
+                if self.ended_task(position).is_some() && resume.overlapped.contains(&end.task) =>
             {
                 EarlierTask::Failed
             }
             (Some(true), Some((end, _))) if resume.stored.lost.contains(&end.identity) => {
                 EarlierTask::LostOutput
             }
-            // In place, an output may have been deleted before the task's end was recorded.
+            // Check the disk for in-place tasks, whose output may have been deleted before the
+            // outcome was recorded.
             (Some(true), Some(_))
-                if plan.start.is_in_place && plan.ensemble.lacks_output(at, &plan.output_dir) =>
+                if plan.start.is_in_place && plan.ensemble.lacks_output(position, &plan.output_dir) =>
             {
                 EarlierTask::LostOutput
             }
             (Some(true), Some((end, submitted))) => {
-                return self.comparison.judge_success(at, end, submitted);
+                return self.comparison.judge_success(position, end, submitted);
             }
-            (Some(true), None) if plan.ensemble.lacks_output(at, &plan.output_dir) => {
+            (Some(true), None) if plan.ensemble.lacks_output(position, &plan.output_dir) => {
                 EarlierTask::LostOutput
             }
             (Some(true), None) => {
@@ -705,14 +723,14 @@ impl Decision<'_> {
     /// because their results would overwrite this run's results.
     fn drop_unwanted(&mut self) {
         let (resume, job_log) = (self.resume, &self.plan.start.job_log);
-        let wanted = BTreeSet::from_iter(resume.wanted.values());
+        let planned_identities = BTreeSet::from_iter(resume.wanted.values());
         for (identity, (task, _)) in resume.at_master.iter().filter(|_| !job_log.is_empty()) {
             let run = resume.earlier.tasks[identity]
                 .open
                 .as_ref()
                 .map(|open| &resume.earlier.runs[open.run]);
             if resume.pending.contains_key(task)
-                && !wanted.contains(identity)
+                && !planned_identities.contains(identity)
                 && run.is_some_and(|run| run.start.job_log == *job_log && !run.is_running)
             {
                 self.adoption.outdated.insert(*task);

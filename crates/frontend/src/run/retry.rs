@@ -1,8 +1,9 @@
 //! Resubmits tasks under new numbers, and adds them to the runs of the original tasks.
 //!
-//! The master repeats a failed task from its recorded description. On the host that submitted the
-//! task, the input files are read again first, so that corrections take effect. If the master no
-//! longer has the task, this host rebuilds it from its row in the original submission.
+//! The master repeats a failed task from its stored description. On the host that submitted the
+//! task, the input files are first read again and the task is *amended* with them, so that
+//! corrections take effect. If the master no longer has the task, this host rebuilds it from its
+//! row of arguments in the original submit.
 
 mod predecessors;
 mod read_again;
@@ -32,10 +33,10 @@ pub use read_again::Reading;
 
 /// The master's records of tasks.
 pub type Records = BTreeMap<TaskId, TaskRecord>;
-/// Tasks with their new numbers.
+/// Maps retried tasks to their new numbers.
 pub type NewNumbers = BTreeMap<TaskId, TaskId>;
 
-/// What a retry needs from the command line, which alone can parse recorded arguments.
+/// Callbacks into the CLI, which is the only layer that can parse recorded arguments.
 pub trait RetryCommand {
     /// Plans the submit of `task` again, in the current directory and with its original
     /// predecessors. Returns `None` if only the master can repeat its tasks.
@@ -48,7 +49,7 @@ pub trait RetryCommand {
         task: TaskId,
         reading: Reading<'_>,
     ) -> Result<Option<RunPlan>, CommandError>;
-    /// Shows a remark to the user.
+    /// Shows an informational message to the user.
     fn note(&self, text: &str);
     /// Shows a warning to the user.
     fn warn(&self, text: String);
@@ -56,23 +57,22 @@ pub trait RetryCommand {
 
 /// A retry at one master.
 pub struct Retry<'a> {
-    /// The runtime of the client. Files are read outside it.
+    /// The client's runtime. Files are read outside of it.
     pub runtime: &'a Runtime,
-    /// The connection to the master.
     pub client: &'a Client,
     /// The master's name in records.
     pub name: &'a str,
-    /// The records of the master's tasks.
+    /// This computer's records of the master's tasks.
     pub records: RefCell<RecordedTasks>,
     /// This computer's submits that contain the tasks.
     pub submits: Vec<RememberedSubmit>,
     /// The options that the retry overrides.
     pub changes: OptionChanges,
-    /// The tasks that get the changes.
+    /// The tasks to which `changes` apply.
     pub changed: TaskSet,
     /// The result of [`find_replaced_predecessors`].
     pub superseded: TaskSet,
-    /// The start of the retry, before it has read any file.
+    /// The start of the retry, captured before any file is read.
     pub start: RunStart,
     /// Parses arguments and prints messages.
     pub command: &'a dyn RetryCommand,
@@ -84,39 +84,41 @@ impl Retry<'_> {
     /// # Errors
     /// Fails if the master cannot be reached or refuses, or a record cannot be written.
     pub fn run(&self, tasks: &Records) -> Result<NewNumbers, CommandError> {
-        let is_kept = |record: &&TaskRecord| {
+        let master_can_retry = |record: &&TaskRecord| {
             self.client.stores_submits()
                 && (record.state == TaskState::Failed || record.has_checkpoints)
                 && record.retried_as.is_none()
                 && !self.has_superseded_predecessor(record)
         };
-        let all = tasks.keys().map(|task| (*task, *task)).collect();
-        let storing = self.runtime.block_on(store_again(self.client, &all))?;
-        if let Some(note) = describe_stored_again(&storing) {
+        let all_tasks = tasks.keys().map(|task| (*task, *task)).collect();
+        let storage_retries = self.runtime.block_on(store_again(self.client, &all_tasks))?;
+        if let Some(note) = describe_stored_again(&storage_retries) {
             self.command.note(&note);
         }
         let (stored, rest): (Vec<_>, Vec<_>) = tasks
             .values()
-            .partition(|record| storing.contains_key(&record.task));
-        let (kept, mut others): (Vec<&TaskRecord>, Vec<_>) = rest.into_iter().partition(is_kept);
-        let amended = self.read_again(&kept, None);
-        let mut retried = self.repeat(&stored, &storing, &amended)?;
-        // Predecessors have the smaller numbers, and come first.
-        if others.first().map(|record| record.task) == tasks.keys().next().copied() {
-            retried.extend(self.submit_again(&std::mem::take(&mut others), &amended)?);
+            .partition(|record| storage_retries.contains_key(&record.task));
+        let (at_master, mut to_rebuild): (Vec<&TaskRecord>, Vec<_>) = rest.into_iter().partition(master_can_retry);
+        let amended = self.read_again(&at_master, None);
+        let mut retried = self.repeat(&stored, &storage_retries, &amended)?;
+        // Predecessors have lower numbers and must be retried first, so begin with the rebuilt
+        // tasks if they include the lowest number.
+        if to_rebuild.first().map(|record| record.task) == tasks.keys().next().copied() {
+            retried.extend(self.submit_again(&std::mem::take(&mut to_rebuild), &amended)?);
         }
-        retried.extend(self.repeat(&kept, &NewNumbers::new(), &amended)?);
-        others.extend(
-            kept.into_iter()
+        retried.extend(self.repeat(&at_master, &NewNumbers::new(), &amended)?);
+        to_rebuild.extend(
+            at_master.into_iter()
                 .filter(|record| !retried.contains_key(&record.task)),
         );
-        others.sort_by_key(|record| record.task);
-        retried.extend(self.submit_again(&others, &amended)?);
+        to_rebuild.sort_by_key(|record| record.task);
+        retried.extend(self.submit_again(&to_rebuild, &amended)?);
         Ok(retried)
     }
 
-    /// Whether the master would give a task an outdated file, or fail it for a failure that a later run has
-    /// mended. A task that continues keeps the inputs of its checkpoint.
+    /// Returns whether a later run has replaced one of the task's predecessors. The master would
+    /// then use an outdated file or an outdated failure. A task that continues from a checkpoint
+    /// keeps its old inputs.
     fn has_superseded_predecessor(&self, task: &TaskRecord) -> bool {
         !(self.changes.continues && task.has_checkpoints)
             && predecessors_of(&self.submits, task.task)
@@ -141,11 +143,10 @@ impl Retry<'_> {
         self.repeat(tasks, &submitted, amended)
     }
 
-    /// Rereads the submits of the tasks that were submitted from this host, and uploads their
-    /// files.
+    /// Reads and uploads the input files again, for those `tasks` that this host submitted.
     ///
-    /// With `as_new`, resubmits the tasks in that set instead. Returns the tasks for which this
-    /// succeeded, with their new numbers if they have any.
+    /// If `as_new` is set, submits them as new tasks instead. Returns the tasks for which this
+    /// succeeded, each with its new number if it has one.
     fn read_again(&self, tasks: &[&TaskRecord], as_new: Option<&TaskSet>) -> NewNumbers {
         // A new master reuses task numbers, so the last matching submit wins.
         let group_of = |record: &TaskRecord| {
@@ -158,30 +159,31 @@ impl Retry<'_> {
                 as_new.is_some() && self.changed.contains(record.task),
             ))
         };
-        let known = Vec::from_iter(
+        let grouped = Vec::from_iter(
             tasks
                 .iter()
                 .filter_map(|record| Some((group_of(record)?, *record))),
         );
-        let mut read = NewNumbers::new();
+        let mut new_numbers = NewNumbers::new();
         // Go in task number order, so that each task follows its predecessors.
-        for group in known.chunk_by(|a, b| a.0 == b.0) {
+        for group in grouped.chunk_by(|a, b| a.0 == b.0) {
             let ((submit, is_changed), _) = group[0];
-            // The master retries a task together with the predecessor whose failure blocked it.
-            let follows = |record: &&TaskRecord| {
-                let first = prevented_by(record).filter(|first| !read.contains_key(first));
-                first
+            // Skip a task that was blocked by a predecessor that the master will retry, because the
+            // master retries both together.
+            let is_retried_with_predecessor = |record: &&TaskRecord| {
+                let blocker = prevented_by(record).filter(|blocker| !new_numbers.contains_key(blocker));
+                blocker
                     .zip(as_new)
-                    .is_some_and(|(first, all)| all.contains(first))
+                    .is_some_and(|(blocker, resubmitted)| resubmitted.contains(blocker))
             };
             let group = Vec::from_iter(
                 group
                     .iter()
                     .map(|entry| entry.1)
-                    .filter(|record| !follows(record)),
+                    .filter(|record| !is_retried_with_predecessor(record)),
             );
             let reading = as_new.map_or(Reading::Files, |_| Reading::Tasks {
-                replaced: &read,
+                replaced: &new_numbers,
                 changes: if is_changed {
                     self.changes
                 } else {
@@ -191,7 +193,7 @@ impl Retry<'_> {
             match (!group.is_empty())
                 .then(|| self.read_submit(&self.submits[submit], &group, reading))
             {
-                Some(Ok(sent)) => read.extend(sent),
+                Some(Ok(sent)) => new_numbers.extend(sent),
                 Some(Err(error)) => {
                     let tasks = describe_tasks(&to_ranges(group.iter().map(|record| record.task)));
                     self.command.note(&format!(
@@ -202,7 +204,7 @@ impl Retry<'_> {
                 None => {}
             }
         }
-        read
+        new_numbers
     }
 
     /// Asks the master to retry the `tasks` that were not already `submitted` under a new number,
@@ -218,7 +220,8 @@ impl Retry<'_> {
         }
         let mut recorder = SubmitRecorder::begin(self.client, self.name, self.client.master_id())?;
         recorder.hold_results();
-        // The master must know the replaced tasks before it runs their successors.
+        // List the resubmitted tasks first, because the master must know them before it runs their
+        // successors.
         let mut selected = Vec::from_iter(submitted.iter().map(|(task, new)| (*task, Some(*new))));
         let others = tasks
             .iter()
@@ -228,32 +231,34 @@ impl Retry<'_> {
             .client
             .retry_changed(&selected, &self.changed, self.changes);
         let Some(retried) = self.runtime.block_on(retried)? else {
-            // A master of wire version 1 retries only the tasks that this host has resubmitted.
+            // A master with wire version 1 cannot retry tasks, so only those resubmitted from this
+            // host run again.
             return Ok(submitted.clone());
         };
-        // A task may appear twice: once by its number, and once as a successor of another task.
+        // Deduplicate: a task may appear once by its number, and again as a successor of another
+        // task.
         let retried = NewNumbers::from_iter(retried);
-        let known = BTreeSet::from_iter(tasks.iter().filter_map(|record| record.retried_as));
+        let already_retried = BTreeSet::from_iter(tasks.iter().filter_map(|record| record.retried_as));
         let new = retried
             .iter()
-            .filter(|(task, new)| !known.contains(new) && !submitted.contains_key(task));
+            .filter(|(task, new)| !already_retried.contains(new) && !submitted.contains_key(task));
         let new = NewNumbers::from_iter(new.map(|(task, new)| (*new, *task)));
         self.record_new(&mut recorder, &new, amended)?;
-        let kept = to_ranges(
+        let with_stored_inputs = to_ranges(
             new.iter()
                 .filter(|(_, task)| !amended.contains_key(task))
                 .map(|pair| *pair.0),
         );
-        if !kept.is_empty() {
+        if !with_stored_inputs.is_empty() {
             self.command.note(&format!(
                 "{}: using the input files that the master has kept",
-                describe_tasks(&kept)
+                describe_tasks(&with_stored_inputs)
             ));
         }
         Ok(retried)
     }
 
-    /// Returns the part of a run whose inputs this retry has read.
+    /// Returns the `RunPart` for tasks whose inputs this retry has read again.
     fn read_now(&self, run: RunPart) -> RunPart {
         RunPart {
             read_at: Some(self.start.file_time),
@@ -268,12 +273,12 @@ impl Retry<'_> {
         new: &NewNumbers,
         amended: &NewNumbers,
     ) -> Result<(), CommandError> {
-        let (client, earlier) = (self.client, &mut self.records.borrow_mut().submitted);
+        let (client, index) = (self.client, &mut self.records.borrow_mut().submitted);
         let (mut parts, mut runs) = (Vec::new(), BTreeMap::<RunPart, Vec<_>>::new());
         for (new, task) in new {
-            let submit = earlier.description(client, *task).map(|(first, _)| first);
-            parts.push((*new, *task, (submit, earlier.output_dir(client, *task))));
-            if let Some((run, number)) = earlier.place_in_run(client, *task) {
+            let submit = index.description(client, *task).map(|(first, _)| first);
+            parts.push((*new, *task, (submit, index.output_dir(client, *task))));
+            if let Some((run, number)) = index.place_in_run(client, *task) {
                 let run = if amended.contains_key(task) {
                     self.read_now(run)
                 } else {
@@ -287,13 +292,13 @@ impl Retry<'_> {
         }
         for part in parts.chunk_by(|a, b| a.0.0 + 1 == b.0.0 && a.2 == b.2) {
             let (first, task, (_, dir)) = &part[0];
-            let described = earlier.description(client, *task);
-            let foreign = || SubmitDescription {
+            let recorded = index.description(client, *task);
+            let foreign_description = || SubmitDescription {
                 is_foreign_retry: true,
                 ..SubmitDescription::default()
             };
             recorder
-                .describe(described.map_or_else(foreign, |(_, description)| description.clone()));
+                .describe(recorded.map_or_else(foreign_description, |(_, description)| description.clone()));
             recorder.add(client, (*first, part[part.len() - 1].0), |_| dir.clone())?;
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! Asks sites whether the outputs that earlier tasks have written to their storage still exist
-//! (U2).
+//! Asks sites whether the outputs that earlier tasks wrote to their storage still exist, so that a
+//! resume can recompute the lost ones (guarantee U2).
 
 use std::collections::BTreeSet;
 
@@ -13,15 +13,17 @@ use crate::{Client, ClientError};
 /// The current state of the outputs that earlier tasks wrote to site storage.
 #[derive(Debug, Default)]
 pub(super) struct CheckedOutputs {
-    /// The identities of the tasks with an output that is gone, or that another task has replaced.
+    /// The identity digests of the tasks with an output that is missing, or that another task has
+    /// replaced.
     pub lost: BTreeSet<u64>,
-    /// Whether another program has changed an output. No task may replace such a file.
+    /// Whether a program other than Muster has changed an output. Tasks may not overwrite a changed
+    /// file.
     pub has_changed: bool,
     /// Warnings about outputs that have changed or cannot be checked.
     pub warnings: Vec<String>,
 }
 
-/// Checks the stored outputs of tasks.
+/// Checks the outputs that `tasks` wrote to site storage.
 pub(super) async fn check_outputs(
     client: &Client,
     tasks: &[&TaskEntry],
@@ -29,25 +31,25 @@ pub(super) async fn check_outputs(
     let outputs = tasks
         .iter()
         .flat_map(|task| task.stored.iter().map(|output| (task.identity, output)));
-    let checks = outputs.map(|(identity, (place, file))| async move {
+    let checks = outputs.map(|(identity, (site_path, file))| async move {
         let answer = client
-            .check_storage(place, StorageCheck::HasOutput(*file))
+            .check_storage(site_path, StorageCheck::HasOutput(*file))
             .await;
-        (identity, place, answer)
+        (identity, site_path, answer)
     });
     let mut answers = stream::iter(checks).buffered(OPEN_CHECKS_MAX);
     let (mut lost, mut changed, mut unchecked) = (BTreeSet::new(), Vec::new(), Vec::new());
-    while let Some((identity, place, answer)) = answers.next().await {
+    while let Some((identity, site_path, answer)) = answers.next().await {
         match answer? {
             Ok(()) => {}
             Err(WriteFailure::NoContents) => drop(lost.insert(identity)),
-            Err(WriteFailure::ForeignFile) => changed.push(place),
-            Err(why) => unchecked.push((place, why)),
+            Err(WriteFailure::ForeignFile) => changed.push(site_path),
+            Err(reason) => unchecked.push((site_path, reason)),
         }
     }
-    let mut warnings = Vec::from_iter(changed.iter().take(NAMED_MAX).map(|place| {
+    let mut warnings = Vec::from_iter(changed.iter().take(NAMED_MAX).map(|site_path| {
         format!(
-            "{place} was changed after its task had written it; to compute it again, \
+            "{site_path} was changed after its task had written it; to compute it again, \
                  remove it and use --resume-changed; to keep it, use --resume-failed"
         )
     }));
@@ -55,9 +57,9 @@ pub(super) async fn check_outputs(
         (changed.len() > NAMED_MAX)
             .then(|| format!("{} stored outputs were changed in all", changed.len())),
     );
-    warnings.extend(unchecked.first().map(|(place, why)| {
+    warnings.extend(unchecked.first().map(|(site_path, reason)| {
         format!(
-            "{} of earlier tasks could not be checked, such as {place}: {why}",
+            "{} of earlier tasks could not be checked, such as {site_path}: {reason}",
             counted(unchecked.len(), "output")
         )
     }));
@@ -68,7 +70,7 @@ pub(super) async fn check_outputs(
     })
 }
 
-/// The most changed outputs that warnings name.
+/// Maximum number of changed outputs listed in warnings.
 const NAMED_MAX: usize = 10;
-/// The most checks in flight at once, to hide the round-trip time to a distant site.
+/// Maximum number of concurrent checks, to hide the round-trip time to a distant site.
 const OPEN_CHECKS_MAX: usize = 32;

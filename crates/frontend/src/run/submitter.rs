@@ -1,4 +1,8 @@
-//! Submits the tasks of a plan, and records which numbers the master has given them.
+//! Submits the tasks of a plan, and records the ids that the master assigns in the run's record and
+//! in the master's local index.
+//!
+//! A resumed run may also *adopt* tasks: it waits for an earlier run's tasks instead of submitting
+//! them again.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,23 +34,25 @@ pub(super) struct Submitter {
     pub ensemble: Arc<Ensemble>,
     pub output_dir: PlaceholderText,
     pub rows: TaskRows,
-    /// Adopted tasks stay in the records of the runs that have submitted them.
+    /// The adopted tasks. Their outcomes go to the records of the runs that submitted them.
     pub adopted: HashMap<TaskId, AdoptedTask>,
     options: SubmitOptions,
     pub run: Option<RunPart>,
-    /// Holds the lock of the record.
+    /// The run's record, kept open to hold its lock.
     record: Option<RecordWriter>,
     index: Option<SubmitRecorder>,
-    /// Whether the index has the output directories, because the master keeps none.
+    /// Whether to store the output directories in the index, because the master is too old to store
+    /// them.
     lists_dirs: bool,
     last: Option<LastSubmit>,
-    /// The tasks that `last` and `here` select, each range with the number of its first row.
+    /// The tasks for the `last` and `here` selectors. Each range is paired with the number of its
+    /// first row.
     selection: Vec<(u64, TaskRange)>,
     unreadable: Vec<u64>,
 }
 
 impl Submitter {
-    /// Begins the record of a plan, whose last rows are `adopted`.
+    /// Opens the record and the index for a plan. The `adopted` tasks are the plan's last rows.
     pub fn begin(
         client: &Client,
         mut plan: RunPlan,
@@ -63,7 +69,7 @@ impl Submitter {
         } else if is_shared && client.stores_submits() {
             options.begins = join_submit(&mut plan)?;
         }
-        let unrecorded = adopted.iter().filter(|open| open.place.is_none()).count() as u64;
+        let unrecorded = adopted.iter().filter(|adopted_task| adopted_task.place.is_none()).count() as u64;
         plan.start.tasks = plan.ensemble.unsubmitted_count() + unrecorded;
         let (run, record) = open_record(&mut plan, policy)?;
         let RunPlan {
@@ -101,7 +107,7 @@ impl Submitter {
         let kept = plan.adoption.kept_tasks.into_iter();
         let mut submitter = Submitter {
             rows: TaskRows::default(),
-            adopted: adopted.iter().map(|open| (open.task, *open)).collect(),
+            adopted: adopted.iter().map(|adopted_task| (adopted_task.task, *adopted_task)).collect(),
             selection: kept.map(|(number, task)| (number, (task, task))).collect(),
             unreadable: Vec::new(),
             ensemble,
@@ -123,28 +129,29 @@ impl Submitter {
         client: &Client,
         adopted: &[AdoptedTask],
     ) -> Result<(), CommandError> {
-        for (open, at) in adopted.iter().zip(self.ensemble.unsubmitted_count()..) {
-            let range = (open.task, open.task);
-            self.selection.push((open.number, range));
+        for (adopted_task, position) in adopted.iter().zip(self.ensemble.unsubmitted_count()..) {
+            let range = (adopted_task.task, adopted_task.task);
+            self.selection.push((adopted_task.number, range));
             self.rows.add(SubmittedPart {
-                at,
+                at: position,
                 ranges: vec![range],
                 ..SubmittedPart::default()
             });
-            // An earlier release has left no record that the task could stay in.
+            // A task from an earlier release has no record, so add it to this run's record.
             if let (None, Some(run), Some(recorder)) =
-                (open.place, self.run, &self.options.recorder)
+                (adopted_task.place, self.run, &self.options.recorder)
                 && let Ok(mut recorder) = recorder.try_lock()
             {
-                let files = recorder.read(&self.ensemble, at..at + 1);
+                let files = recorder.read(&self.ensemble, position..position + 1);
                 recorder.write(&self.ensemble, files)?;
-                add_to_run(client, run, [(open.task, open.number)])?;
+                add_to_run(client, run, [(adopted_task.task, adopted_task.number)])?;
             }
         }
         Ok(())
     }
 
-    /// Returns the future that sends the tasks. Its parts go to [`Submitter::add`].
+    /// Returns the future that submits the tasks. The caller passes each batch from `parts` to
+    /// [`Submitter::add`].
     pub fn send<'a>(
         &self,
         client: &'a Client,
@@ -153,7 +160,8 @@ impl Submitter {
         window_end: watch::Receiver<u64>,
     ) -> impl Future<Output = Result<(), CommandError>> + use<'a> {
         let (ensemble, options) = (Arc::clone(&self.ensemble), self.options.clone());
-        // Tasks in place that the master repeats have no files to send.
+        // There is nothing to upload when the master retries in-place tasks, which use the user's
+        // files directly.
         let sends_nothing = ensemble.unsubmitted_count() == 0
             || ensemble.in_place().is_some() && !options.amends.is_empty();
         async move {
@@ -175,10 +183,10 @@ impl Submitter {
         }
     }
 
-    /// Notes tasks that the master has accepted.
+    /// Records tasks that the master has accepted.
     pub fn add(&mut self, client: &Client, part: SubmittedPart) -> Result<(), CommandError> {
         self.unreadable
-            .extend(part.unreadable.iter().map(|(at, _)| at));
+            .extend(part.unreadable.iter().map(|(position, _)| position));
         let Some((index, run)) = self.index.as_mut().zip(self.run) else {
             self.rows.add(part);
             return Ok(());
@@ -186,7 +194,7 @@ impl Submitter {
         let (ranges, numbered) = (part.ranges.clone(), part.numbered(&self.ensemble));
         self.rows.add(part);
         let consecutive =
-            numbered.chunk_by(|before, next| (before.0.0 + 1, before.1 + 1) == (next.0.0, next.1));
+            numbered.chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
         self.selection
             .extend(consecutive.map(|tasks| (tasks[0].1, (tasks[0].0, tasks[tasks.len() - 1].0))));
         add_to_run(client, run, numbered)?;
@@ -197,18 +205,20 @@ impl Submitter {
             .try_for_each(|range| index.add(client, range, dir))?)
     }
 
-    /// Notes that the submit has ended, perhaps with an error.
+    /// Records that submitting has finished, possibly with an error.
     pub fn complete(
         &mut self,
         client: &Client,
         error: Option<&CommandError>,
     ) -> Result<(), CommandError> {
         self.index = None;
-        // A master that does not answer may have more tasks.
+        // Leave the submit marked as incomplete, because an unreachable master may have accepted
+        // more tasks.
         if error.is_some_and(|error| error.exit_code() == ExitCode::Unreachable) {
             return Ok(());
         }
-        // After an interrupt, the command does not wait for a file that is still being read.
+        // Only try the lock, so that an interrupted command does not wait for a file that is still
+        // being read.
         if let Some(Ok(mut recorder)) = self.options.recorder.take().map(Mutex::try_lock_owned)
             && self.options.amends.is_empty()
         {
@@ -237,13 +247,13 @@ impl Submitter {
         )
     }
 
-    /// Returns the run of a task, and its number there.
+    /// Returns a task's run, and its number in that run.
     pub fn place_of(&self, task: TaskId) -> Option<(RunPart, u64)> {
-        let adopted = self.adopted.get(&task).and_then(|open| open.place);
+        let adopted = self.adopted.get(&task).and_then(|adopted_task| adopted_task.place);
         adopted.or_else(|| Some((self.run?, self.ensemble.number_of(self.rows.row(task)?))))
     }
 
-    /// Ends the record.
+    /// Writes the exit code as the record's final entry.
     pub fn end(self, exit: ExitCode) -> Result<(), CommandError> {
         Ok(self.record.map_or(Ok(()), |mut record| {
             record.add(&[RunEntry::Exit(exit as i32)])
@@ -264,16 +274,17 @@ impl Submitter {
     }
 }
 
-/// Gives the tasks their signed directory and their submit. Returns the note of a new submit.
+/// Attaches the signed output directory and a submit key to the plan's tasks. For a new submit,
+/// returns the note with its arguments for the master to store.
 fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
     let (signer, base) = (Signer::open()?, local_path(&plan.start.directory));
-    let given = if plan.has_output_dir {
+    let output_dir = if plan.has_output_dir {
         plan.output_dir.clone()
     } else {
         plan.ensemble.parse_placeholders("")
     };
     plan.ensemble_mut()
-        .keep_output_dir(&given, base, signer.clone());
+        .keep_output_dir(&output_dir, base, signer.clone());
     let (start, mut note) = (&mut plan.start, None);
     start.key = plan.ensemble.submit_key();
     if start.key.is_none() {
@@ -283,7 +294,8 @@ fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
         note = start.context.as_ref().and_then(|context| {
             RememberedSubmit::note(&signer, &start.words[1..], context, start.table)
         });
-        // The variables may be secrets, so they are recorded only if the master cannot keep them.
+        // The variables may contain secrets, so record them locally only if the master cannot store
+        // them.
         start.context.take_if(|_| note.is_some());
         note.get_or_insert_default();
         plan.ensemble_mut().join_submit(key);
@@ -327,13 +339,14 @@ pub(super) fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandE
     start.running_max = ensemble.running_max();
     start.fixed_options = Some(ensemble.fixed_options_digest());
     let mut record = RecordWriter::create(&dirs::state()?, start)?;
-    // The first tasks of a larger run are enough to tell another command that it is under way.
-    let listed = Some(ensemble.unsubmitted_count()).filter(|count| *count <= ANNOUNCED_TASKS_MAX);
-    let wanted =
-        (0..listed.unwrap_or(100)).map(|at| identities.of(ensemble, ensemble.number_of(at)));
-    record.add(&[RunEntry::Open(wanted.collect())])?;
+    // For a very large run, list only the first tasks. That is enough to show other commands that
+    // the run is in progress.
+    let full_count = Some(ensemble.unsubmitted_count()).filter(|count| *count <= ANNOUNCED_TASKS_MAX);
+    let task_identities =
+        (0..full_count.unwrap_or(100)).map(|position| identities.of(ensemble, ensemble.number_of(position)));
+    record.add(&[RunEntry::Open(task_identities.collect())])?;
     Ok(record)
 }
 
-/// The largest run whose record names all its tasks before the first one is submitted.
+/// Maximum number of tasks for which the record lists all identities before the first submit.
 const ANNOUNCED_TASKS_MAX: u64 = 100_000;

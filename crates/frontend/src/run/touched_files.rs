@@ -1,8 +1,9 @@
 //! Finds the files that an ended task has written.
 //!
-//! A sandboxed task returns the files that it wrote. For an in-place task, they are the named files
-//! and directories that were modified between its submission and its end. A later edit is therefore
-//! never attributed to the task, however late the result is received.
+//! A sandboxed task returns the files that it wrote. An in-place task runs in the user's directory,
+//! so its files are inferred: those that its command names and that were modified between its
+//! submission and its end. A later edit is therefore never attributed to the task, however late the
+//! result is received.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::Metadata;
@@ -18,25 +19,25 @@ use crate::records::fingerprint::{
 use crate::records::recorded_tasks::TaskInRun;
 use crate::records::run_record::TaskEntry;
 
-/// Looks at the files of ended tasks.
+/// Finds and fingerprints the files that finished tasks have written.
 #[derive(Default)]
 pub(super) struct TouchFinder {
-    /// The change time with which a file was last recorded, by a digest of its run and path.
+    /// The change time at which each file was last recorded, keyed by a digest of its run and path.
     recorded: HashMap<u64, FileTime>,
-    /// The directories that patterns were matched in, during this batch.
+    /// Cached directory listings for matching patterns in the current batch.
     listings: Option<Listings>,
 }
 
 /// The shared files that a search covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SharedFiles {
-    /// Files that are named one by one, which is cheap enough for each batch of results.
+    /// Only individually named files, which is cheap enough for each batch of results.
     Single,
     /// Also the files in named directories, and the matches of patterns.
     InDirectories,
 }
 
-/// The search for one task, or for what all tasks share.
+/// The state of one search, for a task's own files or for the files that all tasks share.
 struct Search<'a> {
     task: TaskInRun<'a>,
     own: InputsByPath,
@@ -51,8 +52,9 @@ impl TouchFinder {
         self.listings = None;
     }
 
-    /// Adds the `placed` outputs of a task to its `entry`, and the files that it has written in place.
-    pub fn add_own(&mut self, task: TaskInRun<'_>, placed: &[PlacedFile], entry: &mut TaskEntry) {
+    /// Adds a task's downloaded outputs (`downloaded`) and the files that it wrote in place to its
+    /// `entry`.
+    pub fn add_own(&mut self, task: TaskInRun<'_>, downloaded: &[PlacedFile], entry: &mut TaskEntry) {
         let (start, files) = (
             &task.run.start,
             task.planned.and_then(|planned| planned.files.as_ref()),
@@ -79,7 +81,8 @@ impl TouchFinder {
             .filter(|_| start.is_in_place)
             .flat_map(|planned| &planned.outputs)
         {
-            // An output that all tasks share only has to exist.
+            // An output that the search did not find is shared by all tasks, so record only that it
+            // exists.
             let path = start.recorded_text(name);
             if search.found.iter().all(|file| file.path != path) && start.locate(&path).exists() {
                 search.found.push(TouchedFile {
@@ -89,17 +92,18 @@ impl TouchFinder {
                 });
             }
         }
-        for file in placed {
+        for file in downloaded {
             let path = start.recorded_path(file.wanted.as_ref().unwrap_or(&file.path));
-            let found = file
+            let metadata = file
                 .path
                 .metadata()
                 .ok()
                 .filter(|_| file.digest != UNCOMPARED);
-            // A returned link has the digest of its text, and not that of the file.
+            // Do not reuse the digest of a symbolic link, which covers the link's text and not its
+            // target's contents.
             let contents = (!file.path.is_symlink()).then_some(file.digest);
-            let fingerprint = found.map_or(UNCOMPARED, |found| {
-                fingerprint::of_file(&file.path, &found, contents)
+            let fingerprint = metadata.map_or(UNCOMPARED, |metadata| {
+                fingerprint::of_file(&file.path, &metadata, contents)
             });
             let touch = if search.before(&path) == Some(fingerprint) {
                 Touch::Same
@@ -115,7 +119,7 @@ impl TouchFinder {
         entry.touched = search.found;
     }
 
-    /// Returns the shared files of a task's run that were written until `ended_ms`, and are not
+    /// Returns the shared files of a task's run that were written up to `ended_ms` and are not
     /// recorded yet.
     pub fn find_shared(
         &mut self,
@@ -136,7 +140,7 @@ impl TouchFinder {
         search.found
     }
 
-    fn search_set(&mut self, search: &mut Search<'_>, files: &FileSet, is_own: bool) {
+    fn search_set(&mut self, search: &mut Search<'_>, files: &FileSet, is_task_specific: bool) {
         let (run, start) = (search.task.run, &search.task.run.start);
         let inputs = files
             .inputs
@@ -156,28 +160,28 @@ impl TouchFinder {
         }
         for path in paths {
             match start.locate(&path).metadata() {
-                Ok(found) if found.is_dir() && !search.walks_directories => {}
-                Ok(found) if found.is_dir() => {
+                Ok(metadata) if metadata.is_dir() && !search.walks_directories => {}
+                Ok(metadata) if metadata.is_dir() => {
                     let files =
                         fingerprint::files_below(&start.locate(&path), usize::MAX, &|_| false)
                             .files;
-                    if is_own {
-                        search.add_if_cleared(&path, &found, &files);
+                    if is_task_specific {
+                        search.add_if_cleared(&path, &metadata, &files);
                     }
-                    for (name, found) in files {
-                        self.add_once(search, fingerprint::join(&path, &name), &found);
+                    for (name, metadata) in files {
+                        self.add_once(search, fingerprint::join(&path, &name), &metadata);
                     }
                     let listing = search
                         .before(&path)
-                        .filter(|_| is_own)
-                        .and_then(|known| run.directories.get(&known));
+                        .filter(|_| is_task_specific)
+                        .and_then(|dir_fingerprint| run.directories.get(&dir_fingerprint));
                     for name in listing.iter().flat_map(|listing| listing.keys()) {
                         search.add_if_removed(fingerprint::join(&path, name));
                     }
                 }
-                Ok(found) if is_own => drop(search.add(path, &found, true)),
-                Ok(found) => self.add_once(search, path, &found),
-                // The task has consumed its argument, as `gzip` does.
+                Ok(metadata) if is_task_specific => drop(search.add(path, &metadata, true)),
+                Ok(metadata) => self.add_once(search, path, &metadata),
+                // The task has deleted its input, as `gzip` does.
                 Err(_) if search.own.find(&run.directories, &path).is_some() => {
                     search.found.push(TouchedFile {
                         path,
@@ -190,30 +194,30 @@ impl TouchFinder {
         }
     }
 
-    /// Adds a file that several tasks may see, unless it was recorded as it is.
-    fn add_once(&mut self, search: &mut Search<'_>, path: String, found: &Metadata) {
-        let (key, changed) = (
+    /// Adds a file that several tasks may see, unless it is unchanged since it was last recorded.
+    fn add_once(&mut self, search: &mut Search<'_>, path: String, metadata: &Metadata) {
+        let (key, changed_at) = (
             short_digest(&(search.task.run.number, search.task.read_at, &path)),
-            (found.ctime(), found.ctime_nsec()),
+            (metadata.ctime(), metadata.ctime_nsec()),
         );
-        if self.recorded.get(&key) != Some(&changed) && search.add(path, found, false) {
-            self.recorded.insert(key, changed);
+        if self.recorded.get(&key) != Some(&changed_at) && search.add(path, metadata, false) {
+            self.recorded.insert(key, changed_at);
         }
     }
 }
 
 impl<'a> Search<'a> {
-    fn new(task: TaskInRun<'a>, own: Option<&FileSet>, ended_ms: u64) -> Search<'a> {
+    fn new(task: TaskInRun<'a>, task_files: Option<&FileSet>, ended_ms: u64) -> Search<'a> {
         Search {
             task,
-            own: own.map(InputsByPath::of).unwrap_or_default(),
+            own: task_files.map(InputsByPath::of).unwrap_or_default(),
             until_ms: task.run.start.by_file_clock(ended_ms),
             walks_directories: true,
             found: Vec::new(),
         }
     }
 
-    /// Returns the fingerprint that an input had at the submit.
+    /// Returns the fingerprint that an input had at submit time.
     fn before(&self, path: &str) -> Option<u64> {
         let run = self.task.run;
         self.own.find(&run.directories, path).or_else(|| {
@@ -229,23 +233,24 @@ impl<'a> Search<'a> {
             && !is_after(time, self.until_ms)
     }
 
-    /// Adds a file if it was written while the task ran, and returns whether it was. A new file that
-    /// the task itself names is its result in any case.
-    fn add(&mut self, path: String, found: &Metadata, is_named: bool) -> bool {
-        let (before, modified) = (self.before(&path), (found.mtime(), found.mtime_nsec()));
-        // `cp -p` and `tar` give new files old modification times.
+    /// Adds a file if it was written while the task ran, and returns whether it was. A new file
+    /// that the task's command names always counts.
+    fn add(&mut self, path: String, metadata: &Metadata, is_named: bool) -> bool {
+        let (original, modified) = (self.before(&path), (metadata.mtime(), metadata.mtime_nsec()));
+        // Use the change time for new files, because `cp -p` and `tar` give them old modification
+        // times.
         let is_new =
-            before.is_none() && (is_named || self.is_during((found.ctime(), found.ctime_nsec())));
+            original.is_none() && (is_named || self.is_during((metadata.ctime(), metadata.ctime_nsec())));
         if !is_new && !self.is_during(modified) {
             return false;
         }
-        let mut fingerprint = fingerprint::of_file(&self.task.run.start.locate(&path), found, None);
+        let mut fingerprint = fingerprint::of_file(&self.task.run.start.locate(&path), metadata, None);
         if is_named && is_after(modified, self.until_ms + CLOCK_SKEW_MS) {
-            // The file was edited before the result was received, so record a mismatch.
+            // The file was edited after the task ended, so record a fingerprint that cannot match.
             fingerprint = !fingerprint;
         }
-        let touch = before.map_or(Touch::Written, |before| {
-            if before == fingerprint {
+        let touch = original.map_or(Touch::Written, |original| {
+            if original == fingerprint {
                 Touch::Same
             } else {
                 Touch::Changed
@@ -259,16 +264,17 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Records a directory as a lost result if it has changed after the task's end and has no file
-    /// that is newer than the submit. The results were then deleted before they could be recorded.
+    /// Records a directory as a lost result if it changed after the task ended and has no file
+    /// newer than the submit. That means that the results were deleted before they could be
+    /// recorded.
     fn add_if_cleared(&mut self, path: &str, directory: &Metadata, files: &[(String, Metadata)]) {
-        let submitted = self.task.read_at.unwrap_or(self.task.run.start.file_time);
+        let submitted_at = self.task.read_at.unwrap_or(self.task.run.start.file_time);
         if is_after(
             (directory.mtime(), directory.mtime_nsec()),
             self.until_ms + CLOCK_SKEW_MS,
         ) && files
             .iter()
-            .all(|(_, file)| (file.ctime(), file.ctime_nsec()) <= submitted)
+            .all(|(_, file)| (file.ctime(), file.ctime_nsec()) <= submitted_at)
         {
             self.found.push(TouchedFile {
                 path: path.to_owned(),
@@ -280,11 +286,11 @@ impl<'a> Search<'a> {
 
     fn add_if_removed(&mut self, path: String) {
         let file = self.task.run.start.locate(&path);
-        let mut above = file.ancestors().flat_map(std::fs::metadata);
+        let mut ancestors = file.ancestors().flat_map(std::fs::metadata);
         if !file.exists()
-            && above
+            && ancestors
                 .next()
-                .is_some_and(|found| self.is_during((found.mtime(), found.mtime_nsec())))
+                .is_some_and(|metadata| self.is_during((metadata.mtime(), metadata.mtime_nsec())))
         {
             self.found.push(TouchedFile {
                 path,

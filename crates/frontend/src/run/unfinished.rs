@@ -1,7 +1,7 @@
-//! Finds the tasks of a recorded run that have not succeeded in it, for `muster retry --run`.
+//! Finds the tasks of a recorded run that have not succeeded, for `muster retry --run`.
 //!
-//! The run's command is planned again, and only these tasks are submitted. They join the record of
-//! the run, so a second retry does not repeat them.
+//! The run's command is planned again, and only these tasks are submitted. Their outcomes are added
+//! to the same record, so a second retry does not repeat those that succeed.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -16,24 +16,25 @@ use crate::records::earlier_runs::EarlierRuns;
 use crate::records::run_record::{RunEntry, RunRecord, RunStart};
 use crate::records::submitted_tasks::RunPart;
 
-/// A recorded run, and how far it has come.
+/// A recorded run and its progress.
 #[derive(Debug)]
 pub struct UnfinishedRun {
-    /// The number in `muster runs`.
+    /// The run number, as shown by `muster runs`.
     pub number: u64,
     /// The command and its directory.
     pub start: RunStart,
     /// The tasks, if the run is a call of `muster.map`.
     pub map: Option<Arc<MapSpec>>,
-    /// The identities of the tasks. A very large run lists only the tasks that it has reached.
+    /// The identities (digests of command and file names) of the run's tasks. A very large run
+    /// lists only the tasks that it has reached.
     wanted: HashSet<u64>,
     /// The identities of the submitted tasks, by their numbers in the run.
     submitted: HashMap<u64, u64>,
-    /// The numbers of the tasks whose last recorded end is a success.
+    /// The numbers of the tasks whose latest outcome is a success.
     succeeded: HashSet<u64>,
 }
 
-/// The rows of a plan that finish a recorded run.
+/// The positions of the tasks in a plan that a recorded run still needs.
 #[derive(Debug)]
 pub(super) struct RestOfRun {
     pub part: RunPart,
@@ -62,10 +63,10 @@ impl UnfinishedRun {
             } else if let RunEntry::Planned(task) = entry {
                 run.wanted.insert(task.identity);
                 run.submitted.insert(task.number, task.identity);
-            } else if let RunEntry::Task(end) = entry {
-                run.succeeded.remove(&end.number);
+            } else if let RunEntry::Task(outcome) = entry {
+                run.succeeded.remove(&outcome.number);
                 run.succeeded
-                    .extend(end.failure.is_none().then_some(end.number));
+                    .extend(outcome.failure.is_none().then_some(outcome.number));
             }
         })?;
         Ok(run)
@@ -74,7 +75,8 @@ impl UnfinishedRun {
     /// Checks that the record has everything that is needed to submit the tasks again.
     ///
     /// # Errors
-    /// Fails for a map whose tasks need the script, and for the records of other commands.
+    /// Fails for a `muster.map` whose tasks need their Python script, and for commands other than
+    /// `run` and `submit`.
     pub fn check_repeatable(&self) -> Result<(), CommandError> {
         match (&self.map, self.start.words.first().map(String::as_str)) {
             (Some(map), _) if !map.is_repeatable => {
@@ -85,20 +87,20 @@ impl UnfinishedRun {
         }
     }
 
-    /// Returns whether the success of every task is recorded.
+    /// Returns whether every task has a recorded success.
     pub fn is_complete(&self) -> bool {
         self.succeeded.len() as u64 >= self.start.tasks
     }
 
-    /// Returns whether the success of the task with this number in the run is recorded.
+    /// Returns whether task `number` has a recorded success.
     pub fn has_succeeded(&self, number: u64) -> bool {
         self.succeeded.contains(&number)
     }
 
-    /// Makes a plan of the run's command finish this run.
+    /// Restricts `plan`, which was built from the run's command, to the unfinished tasks.
     ///
     /// # Errors
-    /// Fails if the command no longer gives the tasks that it gave then.
+    /// Fails if the command no longer expands to the same tasks.
     pub fn apply_to(&self, plan: &mut RunPlan) -> Result<(), CommandError> {
         let has_all_rows = !self.start.is_resume && plan.ensemble.task_count() == self.start.tasks;
         let has_unlisted_tasks = has_all_rows && (self.wanted.len() as u64) < self.start.tasks;
@@ -106,11 +108,11 @@ impl UnfinishedRun {
         for row in 0..plan.ensemble.task_count() {
             let number = plan.ensemble.number_of(row);
             let identity = plan.identities.of(&plan.ensemble, number);
-            let belongs = match self.submitted.get(&number) {
+            let belongs_to_run = match self.submitted.get(&number) {
                 Some(submitted) => *submitted == identity,
                 None => has_unlisted_tasks || self.wanted.contains(&identity),
             };
-            rows.extend((belongs && !self.has_succeeded(number)).then_some(row));
+            rows.extend((belongs_to_run && !self.has_succeeded(number)).then_some(row));
         }
         let expected = self.start.tasks.saturating_sub(self.succeeded.len() as u64);
         if rows.len() as u64 != expected {
@@ -130,8 +132,8 @@ impl UnfinishedRun {
     }
 }
 
-/// Returns the number of tasks that an interrupted run has not reached, and for which a resume
-/// would keep the outcome of an earlier run.
+/// Counts the tasks that an interrupted run did not reach, and for which a resume would keep the
+/// outcome of an earlier run.
 ///
 /// # Errors
 /// Fails if a record cannot be read.

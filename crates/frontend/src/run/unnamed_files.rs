@@ -1,8 +1,9 @@
-//! Finds changes to files that in-place tasks may read although their command does not name them.
+//! Finds changes to *unnamed* files: files that `--in-place` tasks may read from the user's
+//! directory although their command does not mention them.
 //!
-//! Such a change never reruns a task, so the resume has to report it. The snapshots of the directory
-//! tell whether a file has changed during a run or since its end. Nothing here guesses which task,
-//! or which person, has written a file.
+//! These changes never cause a rerun, so a resume must report them for the tasks that it *keeps*.
+//! Directory snapshots, with a *stamp* of each file's size and modification time, show whether a
+//! file changed during a run or after it. This module does not guess who wrote a file.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -30,32 +31,32 @@ pub struct UnnamedChanges {
     during_runs: BTreeMap<RunPart, Vec<String>>,
 }
 
-/// The number of kept successes, by the index of their run and the start of their retry.
+/// The number of kept successful tasks, keyed by run index and retry start time.
 pub(super) type KeptParts = BTreeMap<(usize, Option<FileTime>), u64>;
 
 impl UnnamedChanges {
-    /// Compares the directory with the snapshots of the runs from which tasks are `kept`.
-    /// `own_runs` are all runs of the plan's command.
+    /// Compares the directory with the snapshots of the runs that have `kept` tasks. `command_runs` are
+    /// all runs of the plan's command.
     pub(super) fn find(
         plan: &RunPlan,
         earlier: &EarlierRuns,
-        own_runs: &HashSet<usize>,
+        command_runs: &HashSet<usize>,
         kept: &KeptParts,
     ) -> Result<UnnamedChanges, CommandError> {
         let mut changes = UnnamedChanges::default();
         if plan.start.is_in_place && !kept.is_empty() {
-            let (state, mut search) = (dirs::state()?, Search::new(plan, earlier, own_runs));
+            let (state, mut search) = (dirs::state()?, Search::new(plan, earlier, command_runs));
             for (&(run, read_at), tasks) in kept {
                 let part = RunPart {
                     run: earlier.runs[run].number,
                     read_at,
                 };
-                let [since, during] = search.compare(&state, &earlier.runs[run], part)?;
-                changes.older_tasks += if since.is_empty() { 0 } else { *tasks };
-                changes.since_run.extend(since);
+                let [changed_after, changed_during] = search.compare(&state, &earlier.runs[run], part)?;
+                changes.older_tasks += if changed_after.is_empty() { 0 } else { *tasks };
+                changes.since_run.extend(changed_after);
                 changes
                     .during_runs
-                    .extend((!during.is_empty()).then_some((part, during)));
+                    .extend((!changed_during.is_empty()).then_some((part, changed_during)));
             }
         }
         Ok(changes)
@@ -71,7 +72,7 @@ impl UnnamedChanges {
             .collect()
     }
 
-    /// Records that [`UnnamedChanges::during_run`] has been shown.
+    /// Records that the files from [`UnnamedChanges::during_run`] have been reported.
     ///
     /// # Errors
     /// Fails if the state directory cannot be written.
@@ -83,27 +84,27 @@ impl UnnamedChanges {
     }
 }
 
-/// What the records say about the files of the directory.
+/// What the run records say about the directory's files.
 struct Search<'a> {
     plan: &'a RunPlan,
     earlier: &'a EarlierRuns,
-    /// The runs of this command, and of the steps before and after it.
+    /// The related runs: those of this command, and of the steps before and after it.
     study: HashSet<usize>,
     has_open_tasks: bool,
     /// The files and directories that this command names, and Muster's own files.
     named: HashSet<String>,
     named_by_others: HashSet<&'a str>,
-    /// The files that first appeared during a run, and whether that run belongs to the study.
+    /// The files that first appeared during a run, and whether that run is related.
     created: HashMap<&'a str, bool>,
-    /// The stamps with which runs have left files, and whether such a run belongs to the study.
+    /// Each path and stamp that a run has left behind, and whether a related run did so.
     left: HashMap<(&'a str, u64), bool>,
     stamps: HashMap<String, u64>,
 }
 
 impl<'a> Search<'a> {
-    fn new(plan: &'a RunPlan, earlier: &'a EarlierRuns, own_runs: &HashSet<usize>) -> Search<'a> {
-        let starts = own_runs.iter().map(|run| &earlier.runs[*run].start);
-        let before: HashSet<u64> = starts
+    fn new(plan: &'a RunPlan, earlier: &'a EarlierRuns, command_runs: &HashSet<usize>) -> Search<'a> {
+        let starts = command_runs.iter().map(|run| &earlier.runs[*run].start);
+        let earlier_commands: HashSet<u64> = starts
             .flat_map(|start| &start.earlier_steps.commands)
             .copied()
             .collect();
@@ -119,17 +120,17 @@ impl<'a> Search<'a> {
             stamps: HashMap::new(),
         };
         for (index, run) in earlier.runs.iter().enumerate() {
-            let is_own = own_runs.contains(&index);
-            let is_in_study =
-                is_own || before.contains(&run.start.command) || run.start.depends_on(&plan.start);
-            search.study.extend(is_in_study.then_some(index));
+            let is_this_command = command_runs.contains(&index);
+            let is_related =
+                is_this_command || earlier_commands.contains(&run.start.command) || run.start.depends_on(&plan.start);
+            search.study.extend(is_related.then_some(index));
             search.named.extend(run.start.own_files.iter().cloned());
-            search.add_inputs(run.shared.get(&None), is_own);
-            search.add_changes(run, is_in_study);
+            search.add_inputs(run.shared.get(&None), is_this_command);
+            search.add_changes(run, is_related);
         }
         for task in earlier.tasks.values() {
             if let Some(last) = &task.last {
-                search.add_inputs(last.planned.files.as_ref(), own_runs.contains(&last.run));
+                search.add_inputs(last.planned.files.as_ref(), command_runs.contains(&last.run));
                 search.has_open_tasks |= task.open.is_some() && search.study.contains(&last.run);
             }
         }
@@ -143,9 +144,9 @@ impl<'a> Search<'a> {
         search
     }
 
-    fn add_inputs(&mut self, files: Option<&'a FileSet>, is_own: bool) {
+    fn add_inputs(&mut self, files: Option<&'a FileSet>, is_this_command: bool) {
         for input in files.into_iter().flat_map(|files| files.inputs.values()) {
-            if is_own && input.is_in_place && input.fingerprint != UNCOMPARED {
+            if is_this_command && input.is_in_place && input.fingerprint != UNCOMPARED {
                 self.named.insert(input.path.clone());
             } else {
                 self.named_by_others.insert(&input.path);
@@ -153,10 +154,10 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn add_changes(&mut self, run: &'a EarlierRun, is_in_study: bool) {
+    fn add_changes(&mut self, run: &'a EarlierRun, is_related: bool) {
         for changes in run.changes.values() {
             for (path, stamp) in changes.added.iter().chain(&changes.changed) {
-                *self.left.entry((path, *stamp)).or_default() |= is_in_study;
+                *self.left.entry((path, *stamp)).or_default() |= is_related;
             }
         }
         for path in run
@@ -165,11 +166,11 @@ impl<'a> Search<'a> {
             .flat_map(|changes| changes.added.keys())
             .chain(&run.undeclared)
         {
-            *self.created.entry(path).or_default() |= is_in_study;
+            *self.created.entry(path).or_default() |= is_related;
         }
     }
 
-    /// Returns the files that have changed since the end of a run, and during the run.
+    /// Returns two lists: the files that changed after a run, and those that changed during it.
     fn compare(
         &mut self,
         state: &Path,
@@ -179,7 +180,8 @@ impl<'a> Search<'a> {
         let Some(snapshot) = snapshots::read_start(state, part)? else {
             return Ok([self.find_newer_files(run), Vec::new()]);
         };
-        // Another command is still receiving the results of this run.
+        // Without a final scan there is nothing to compare: another command is still receiving this
+        // run's results.
         let Some(changes) = run.changes.get(&part.read_at) else {
             return Ok(Default::default());
         };
@@ -194,33 +196,33 @@ impl<'a> Search<'a> {
             .files
             .iter()
             .filter(|(path, _)| !written.contains_key(*path));
-        let mut since = self.find_merged_files(run);
+        let mut changed_after = self.find_merged_files(run);
         for (path, stamp) in untouched
             .chain(&written)
             .filter(|(_, stamp)| **stamp != UNCOMPARED)
         {
-            let now = *self
+            let current_stamp = *self
                 .stamps
                 .entry(path.clone())
                 .or_insert_with(|| snapshots::stamp_at(&run.start.locate(path)));
-            let is_expected = now == *stamp
+            let is_expected = current_stamp == *stamp
                 || if written.contains_key(path) {
-                    self.is_rewritten_by_related_run(path, now)
+                    self.is_rewritten_by_related_run(path, current_stamp)
                 } else {
-                    self.is_known(path) || self.is_result(path, now)
+                    self.is_known(path) || self.is_result(path, current_stamp)
                 };
-            since.extend((!is_expected).then(|| path.clone()));
+            changed_after.extend((!is_expected).then(|| path.clone()));
         }
-        let during = changes.changed.keys().filter(|path| {
+        let changed_during = changes.changed.keys().filter(|path| {
             !self.is_known(path)
                 && self.created.get(path.as_str()) != Some(&true)
                 && !snapshot.reported.contains(*path)
         });
-        Ok([since, during.cloned().collect()])
+        Ok([changed_after, changed_during.cloned().collect()])
     }
 
-    /// Returns the unnamed files that earlier steps have written since a command without arguments
-    /// ran. Such a command is often a merge script that finds these files by itself.
+    /// For a single-task command, returns the unnamed files that earlier steps have rewritten since
+    /// it ran. Single-task commands are often merge scripts that find their inputs themselves.
     fn find_merged_files(&self, merge: &EarlierRun) -> Vec<String> {
         let (runs, start) = (&self.earlier.runs, &self.plan.start);
         if !start.is_single {
@@ -231,10 +233,10 @@ impl<'a> Search<'a> {
             .map(|run| run.start.command)
             .take_while(|command| *command != start.command)
             .collect();
-        let repeats = runs
+        let reruns = runs
             .iter()
             .filter(|run| run.number > merge.number && steps.contains(&run.start.command));
-        let written = repeats
+        let written = reruns
             .flat_map(|run| run.changes.values())
             .flat_map(|changes| changes.added.keys().chain(changes.changed.keys()));
         written
@@ -243,16 +245,17 @@ impl<'a> Search<'a> {
             .collect()
     }
 
-    /// Uses modification times for a run of an earlier release, which has no snapshot.
+    /// Finds changed files by modification time, for runs of earlier releases, which have no
+    /// snapshot.
     fn find_newer_files(&self, run: &EarlierRun) -> Vec<String> {
         let ended_ms = run.start.by_file_clock(run.ended_ms);
         let old_results =
             HashSet::<&String>::from_iter(self.earlier.runs.iter().flat_map(|run| &run.undeclared));
         let newer = snapshots::list(&self.plan.start)
             .into_iter()
-            .filter(|(path, found)| {
-                is_after((found.mtime(), found.mtime_nsec()), ended_ms)
-                    && !self.is_result(path, snapshots::stamp(found))
+            .filter(|(path, metadata)| {
+                is_after((metadata.mtime(), metadata.mtime_nsec()), ended_ms)
+                    && !self.is_result(path, snapshots::stamp(metadata))
                     && !old_results.contains(path)
             });
         let deleted = run
@@ -276,10 +279,11 @@ impl<'a> Search<'a> {
     fn is_named(&self, path: &str) -> bool {
         with_directories(path)
             .chain([""])
-            .any(|above| self.named.contains(above))
+            .any(|ancestor| self.named.contains(ancestor))
     }
 
-    /// Returns whether a file first appeared during a run, and is as a run has left it.
+    /// Returns whether a file first appeared during a run, and is unchanged since a run last wrote
+    /// it.
     fn is_result(&self, path: &str, stamp: u64) -> bool {
         self.created.contains_key(path) && self.left.contains_key(&(path, stamp))
             || self.is_being_written(path, stamp)

@@ -1,4 +1,5 @@
-//! Keeps the results that cannot be saved at their destinations, for example on a full disk.
+//! Keeps *unplaced* results: those that cannot be written to their destinations, for example
+//! because the disk is full.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,7 +17,7 @@ use crate::records::dirs;
 use crate::records::run_record::{KeptOutputs, text_of};
 use crate::{Client, FileError, MasterUse};
 
-/// Results that could not be written where they belong.
+/// The results that could not be written to their destinations.
 #[derive(Clone, Debug, Default)]
 pub struct UnplacedResults {
     /// The number of unplaced results that are kept.
@@ -32,8 +33,10 @@ pub struct UnplacedResults {
 }
 
 impl UnplacedResults {
-    /// Returns the tasks with an output that could not be placed. An embedded master ends with this
-    /// command, so its outputs are downloaded to a directory of Muster's, where a resume finds them.
+    /// Records unplaced `results`, and returns the affected tasks.
+    ///
+    /// An embedded master exits with this command, so in that case the files are downloaded to
+    /// Muster's data directory, where a resume finds them.
     pub(super) async fn keep(
         &mut self,
         client: &Client,
@@ -59,7 +62,7 @@ impl UnplacedResults {
             self.first.get_or_insert(result);
         }
         for outcome in outcomes {
-            if let (Some(Some(kept)), OutcomeKind::Ran { ran, .. }) =
+            if let (Some(Some(kept)), OutcomeKind::Ran { ran: run_result, .. }) =
                 (tasks.get_mut(&outcome.task), &outcome.kind)
             {
                 let is_kept = |output: &ReturnedFile| {
@@ -67,7 +70,7 @@ impl UnplacedResults {
                         .iter()
                         .any(|(digest, _)| *digest == output.file.digest)
                 };
-                *kept = KeptOutputs::of(ran, kept.files.clone(), is_kept);
+                *kept = KeptOutputs::of(run_result, kept.files.clone(), is_kept);
             }
         }
         Ok(tasks)

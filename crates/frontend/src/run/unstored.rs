@@ -1,7 +1,7 @@
 //! Retries a failed write to site storage without recomputing the outputs.
 //!
-//! The outputs of such a task stay at their site for a day. A new task takes them as its inputs,
-//! runs `true`, and has the same destinations. It counts as a repeat of the failed task.
+//! When the write fails, the task's outputs stay at their site for a day. A new task takes them as
+//! its inputs, runs `true`, and has the same destinations. It counts as a retry of the failed task.
 
 use std::collections::BTreeMap;
 
@@ -21,20 +21,22 @@ use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
 use crate::records::run_record::KeptOutputs;
 use crate::records::submitted_tasks::{RunPart, add_to_run};
 
-/// Returns what the record keeps of a task that has failed only because its outputs were not stored.
+/// Returns the outputs to record for a task that failed only because they could not be written to
+/// site storage.
 pub(super) fn kept_outputs(outcome: &Outcome) -> Option<KeptOutputs> {
-    let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+    let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind else {
         return None;
     };
-    // The other refusals protect a file, which a later task could replace.
+    // Only these failures are retried. The others protect an existing file, which a later write
+    // could replace.
     matches!(
-        ran.result,
+        run_result.result,
         Err(Failure::NotStored(
             _,
             NoRoom | Storage | CacheFull | NotWritable
         ))
     )
-    .then(|| KeptOutputs::of(ran, Vec::new(), |output| output.location.is_at_site()))
+    .then(|| KeptOutputs::of(run_result, Vec::new(), |output| output.location.is_at_site()))
 }
 
 /// Retries the write for the `tasks` that failed to write to site storage, unless they were already
@@ -46,24 +48,24 @@ pub async fn store_again(
     client: &Client,
     tasks: &TaskSet,
 ) -> Result<BTreeMap<TaskId, TaskId>, CommandError> {
-    let (mut records, mut repeats) = (RecordedTasks::open(client.master_id())?, BTreeMap::new());
-    let noted = records.submitted.unplaced(client, tasks);
-    let noted = TaskSet::from_iter(noted.iter().flat_map(|(tasks, _)| tasks.ranges()));
+    let (mut records, mut retries) = (RecordedTasks::open(client.master_id())?, BTreeMap::new());
+    let unstored = records.submitted.unplaced(client, tasks);
+    let unstored = TaskSet::from_iter(unstored.iter().flat_map(|(tasks, _)| tasks.ranges()));
     let row_of = |task| {
         records
             .submitted
             .place_in_run(client, task)
             .map(|(part, number)| ((part.run, number), task))
     };
-    let rows = BTreeMap::from_iter(noted.ranges().flat_map(tasks_of).filter_map(row_of));
-    let mut last = records
+    let rows = BTreeMap::from_iter(unstored.ranges().flat_map(tasks_of).filter_map(row_of));
+    let mut latest_tasks = records
         .submitted
         .last_tasks(client, &rows.keys().map(|(run, _)| *run).collect());
-    last.retain(|row, _| rows.contains_key(row));
+    latest_tasks.retain(|row, _| rows.contains_key(row));
     let mut deliveries = DeliveryFinder::new(records.state());
-    for (row, (task, _)) in last {
+    for (row, (task, _)) in latest_tasks {
         let Some(
-            found @ TaskInRun {
+            recorded @ TaskInRun {
                 run,
                 end: Some(end),
                 ..
@@ -72,44 +74,44 @@ pub async fn store_again(
         else {
             continue;
         };
-        let later = deliveries.read(&run.start.locate(""), run.number)?;
+        let recent_deliveries = deliveries.read(&run.start.locate(""), run.number)?;
         let is_replaced =
-            later.last_success_of(&run.start.directory, end.identity) > Some(run.number);
-        let Some((template, body)) = describe(found).filter(|_| !is_replaced) else {
+            recent_deliveries.last_success_of(&run.start.directory, end.identity) > Some(run.number);
+        let Some((template, body)) = describe(recorded).filter(|_| !is_replaced) else {
             continue;
         };
-        let new = match client.submit(&template, vec![body]).await {
-            // The files are gone or too many, or the site still refuses them.
+        let new_task = match client.submit(&template, vec![body]).await {
+            // Skip the task: its files are gone or too many, or the site still refuses them.
             Err(error) if error.exit_code() != ExitCode::Unreachable => continue,
             submitted => submitted?[0].0,
         };
         add_to_run(
             client,
             RunPart {
-                run: found.run.number,
-                read_at: found.read_at,
+                run: recorded.run.number,
+                read_at: recorded.read_at,
             },
-            [(new, found.number)],
+            [(new_task, recorded.number)],
         )?;
         records.submitted.note_retried(client, &[task])?;
-        repeats.insert(rows[&row], new);
+        retries.insert(rows[&row], new_task);
     }
-    Ok(repeats)
+    Ok(retries)
 }
 
-/// Returns the remark about the result of [`store_again`], if it has submitted any task.
-pub fn describe_stored_again(repeats: &BTreeMap<TaskId, TaskId>) -> Option<String> {
-    (!repeats.is_empty()).then(|| {
-        let failed = describe_tasks(&crate::to_ranges(repeats.keys().copied()));
+/// Returns a message about the tasks that [`store_again`] has submitted, if any.
+pub fn describe_stored_again(retries: &BTreeMap<TaskId, TaskId>) -> Option<String> {
+    (!retries.is_empty()).then(|| {
+        let failed = describe_tasks(&crate::to_ranges(retries.keys().copied()));
         format!(
             "{failed}: writing the kept outputs to the site's storage, without computing them again"
         )
     })
 }
 
-fn describe(found: TaskInRun<'_>) -> Option<(Template, TaskBody)> {
-    let ran: RunResult = tagged::read(&found.end?.kept.as_ref()?.result).ok()?;
-    let (destinations, start) = (&found.planned?.destinations, &found.run.start);
+fn describe(recorded: TaskInRun<'_>) -> Option<(Template, TaskBody)> {
+    let run_result: RunResult = tagged::read(&recorded.end?.kept.as_ref()?.result).ok()?;
+    let (destinations, start) = (&recorded.planned?.destinations, &recorded.run.start);
     let input = |output: &ReturnedFile| InputFile {
         name: output.name.clone(),
         file: output.file,
@@ -119,13 +121,13 @@ fn describe(found: TaskInRun<'_>) -> Option<(Template, TaskBody)> {
             InputKind::Data
         },
     };
-    let (mut files, mut places) = (Vec::new(), Vec::new());
+    let (mut files, mut file_destinations) = (Vec::new(), Vec::new());
     for (file, place) in destinations
         .iter()
-        .flat_map(|destination| destination.files_of(&ran))
+        .flat_map(|destination| destination.files_of(&run_result))
     {
         files.push(file);
-        places.push(SiteDestination {
+        file_destinations.push(SiteDestination {
             name: file.name.clone(),
             place: place?,
         });
@@ -139,7 +141,7 @@ fn describe(found: TaskInRun<'_>) -> Option<(Template, TaskBody)> {
     let body = TaskBody {
         inputs: files.iter().copied().map(input).collect(),
         outputs: files.iter().map(output).collect(),
-        destinations: Some(places).filter(|places| !places.is_empty())?.into(),
+        destinations: Some(file_destinations).filter(|file_destinations| !file_destinations.is_empty())?.into(),
         ..TaskBody::default()
     };
     let template = Template {

@@ -1,20 +1,21 @@
-//! Limits the open tasks of a run, so that neither the command nor its master grows with the
-//! size of the ensemble.
+//! Limits the number of submitted but unfinished tasks, so that the memory use of the command and
+//! its master does not grow with the size of the run.
 
 use crate::describe::ensemble::Ensemble;
 use crate::{Client, ClientError};
 use muster_proto::wire::{QueueSize, StatusReply, SubmitRefusal};
 use tokio::sync::watch;
 
-/// A sliding window over the rows of an ensemble. Each ended task admits one more row, so a slow
-/// task holds up nothing.
+/// A sliding window over a run's tasks (rows). Any finished task admits one more, so a slow task
+/// does not block the window.
 #[derive(Debug)]
 pub struct Window {
-    /// The number of open tasks allowed in addition to the tasks that fill the slots.
+    /// The number of unfinished tasks allowed beyond those that fill the workers' slots.
     reserve: u64,
     /// The slots of the master's workers, as last reported.
     slots: u64,
-    /// The length of a command line, and of a template if rows have their own.
+    /// The estimated size of one task: its command line, plus its template if resources differ per
+    /// task.
     command_bytes: u64,
     /// Whether the master's limits have shrunk the window. A capped window does not grow.
     is_capped: bool,
@@ -22,35 +23,36 @@ pub struct Window {
 }
 
 impl Window {
-    /// Creates the window of an ensemble. It is smaller if the command lines are long.
+    /// Creates the window for `ensemble`. Longer command lines give a smaller window.
     pub fn new(ensemble: &Ensemble) -> Window {
         let command_bytes: usize = ensemble.command_of(0).iter().map(String::len).sum();
         let command_bytes = command_bytes + ensemble.row_request_bytes() as usize;
-        let reserve =
+        let backlog =
             (COMMAND_BYTES_MAX / command_bytes.max(1) as u64).clamp(RESERVE_MIN, RESERVE_MAX);
         Window {
-            reserve,
+            reserve: backlog,
             slots: 0,
             command_bytes: command_bytes as u64,
             is_capped: false,
-            end: watch::Sender::new(reserve),
+            end: watch::Sender::new(backlog),
         }
     }
 
-    /// Shrinks the window of `total` tasks until the master has capacity for it.
+    /// Shrinks the window until the master has capacity for it. `total` is the number of tasks to
+    /// submit.
     ///
     /// # Errors
     /// Fails if the master cannot be reached.
     pub async fn fit_master(&mut self, client: &Client, total: u64) -> Result<(), ClientError> {
         while self.reserve > 1 {
-            // The last part may reach beyond the window by the window's size.
+            // Allow for twice the window, because the last batch may overshoot it by a full window.
             let tasks = total.min(2 * self.reserve);
             let size = QueueSize::of(tasks, tasks * (self.command_bytes + FILE_LIST_BYTES));
             match client.check_room(size).await {
                 Err(ClientError::SubmitRefused(
                     SubmitRefusal::TooManyTasks(_) | SubmitRefusal::TooManyBytes(_),
                 )) => {}
-                checked => return checked.map(drop),
+                result => return result.map(drop),
             }
             self.reserve /= 2;
             self.is_capped = true;
@@ -69,7 +71,7 @@ impl Window {
         *self.end.borrow() < total
     }
 
-    /// Moves the window: `ended` tasks have their outcomes.
+    /// Moves the window, given the total number of `ended` tasks.
     pub fn advance(&self, ended: u64) {
         self.end
             .send_replace(ended + self.reserve + TASKS_PER_SLOT * self.slots);
@@ -85,13 +87,14 @@ impl Window {
     }
 }
 
-/// Seconds of work at the highest dispatch rates, and some tens of megabytes at the master.
+/// Maximum backlog. This is seconds of work at the highest dispatch rates, and takes some tens of
+/// megabytes at the master.
 const RESERVE_MAX: u64 = 65_536;
-/// Twice the slots that an embedded federation can have.
+/// Minimum backlog: twice the number of slots that a command's local workers can have.
 const RESERVE_MIN: u64 = 2_000;
-/// The bytes of the command lines of the reserve.
+/// The target for the total size of the backlog's command lines.
 const COMMAND_BYTES_MAX: u64 = 32 << 20;
-/// One task runs, and one is prefetched.
+/// Tasks needed per slot: one running and one prefetched.
 const TASKS_PER_SLOT: u64 = 2;
-/// An allowance for the descriptions of a task's own inputs and outputs.
+/// The estimated size of a task's list of inputs and outputs.
 const FILE_LIST_BYTES: u64 = 512;

@@ -1,8 +1,9 @@
-//! Submits the prepared rows of an ensemble, in their order.
+//! Submits an ensemble's prepared tasks in order. Each task comes from one *row* of arguments.
 //!
-//! Consecutive rows with equal resources and time limits share a template. A frame may have several
-//! templates, but then it has no row numbers: the master continues numbering from the submit's last
-//! row. Rows that need explicit numbers are sent in one frame per template.
+//! Consecutive rows with equal resources and time limits share a *template*, their common settings.
+//! A `Submit` frame may have several templates, but then it has no row numbers: the master
+//! continues numbering from the submit's last row. Rows that need explicit numbers are sent in one
+//! frame per template.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -17,8 +18,7 @@ use super::submit_ensemble::{SubmitOptions, SubmittedPart};
 use crate::describe::ensemble::{Ensemble, RowRequest};
 use crate::{Client, ClientError, NewTasks, TaskRange};
 
-/// Tasks that are not submitted yet, each with its row, counted from 0. Holds at most as many tasks
-/// as one frame.
+/// Unsubmitted tasks, each with its position in the ensemble. Holds at most one frame's worth.
 pub(super) type UnsubmittedRows = VecDeque<(u64, TaskBody)>;
 
 /// Submits rows of one ensemble.
@@ -27,7 +27,7 @@ pub(super) struct RowSubmitter<'a> {
     ensemble: &'a Ensemble,
     template: &'a Template,
     options: SubmitOptions,
-    /// The row after the greatest one that the submit has at the master, if that is known.
+    /// The row number that the master will assign next, if known.
     next_row: Option<u64>,
 }
 
@@ -47,8 +47,8 @@ impl<'a> RowSubmitter<'a> {
         }
     }
 
-    /// Takes at least one row from the front of `tasks` and submits it. Consecutive rows are
-    /// returned together.
+    /// Submits one or more tasks from the front of `tasks`. Returns one part per range of
+    /// consecutive rows.
     pub async fn submit_next(
         &mut self,
         tasks: &mut UnsubmittedRows,
@@ -57,45 +57,45 @@ impl<'a> RowSubmitter<'a> {
         let (rows, ranges) = if count > 0 {
             self.submit_groups(tasks.drain(..count).collect()).await?
         } else {
-            let first = tasks.front().and_then(|(at, _)| self.request_of(*at));
-            let equal = tasks
+            let first_request = tasks.front().and_then(|(position, _)| self.request_of(*position));
+            let same_request = tasks
                 .iter()
-                .take_while(|task| self.request_of(task.0) == first);
-            let (rows, bodies): (Vec<u64>, _) = tasks.drain(..equal.count()).unzip();
-            let ranges = self.submit_equal(first, &rows, bodies).await?;
+                .take_while(|task| self.request_of(task.0) == first_request);
+            let (rows, bodies): (Vec<u64>, _) = tasks.drain(..same_request.count()).unzip();
+            let ranges = self.submit_equal(first_request, &rows, bodies).await?;
             (rows, ranges)
         };
-        let end = rows.iter().map(|at| self.ensemble.number_of(*at)).max();
+        let end = rows.iter().map(|position| self.ensemble.number_of(*position)).max();
         self.next_row = self.next_row.map(|next| next.max(end.unwrap_or(0)));
         Ok(join_parts(&rows, &ranges))
     }
 
-    fn request_of(&self, at: u64) -> Option<RowRequest> {
-        // A failed task that gets new files keeps its options.
+    fn request_of(&self, position: u64) -> Option<RowRequest> {
+        // A retry that only uploads new files keeps the task's original resources.
         let is_new = self.options.amends.is_empty();
-        is_new.then(|| self.ensemble.request_of(at)).flatten()
+        is_new.then(|| self.ensemble.request_of(position)).flatten()
     }
 
-    /// Returns how many of the first tasks can go in one frame of several templates.
+    /// Returns how many leading tasks can be sent in one frame with several templates.
     fn count_grouped(&self, tasks: &UnsubmittedRows) -> usize {
         let options = &self.options;
-        let has_own_fields = options.begins.is_some() || !options.amends.is_empty();
-        if has_own_fields || !self.ensemble.has_row_requests() || !self.client.supports_task_keys()
+        let needs_single_template = options.begins.is_some() || !options.amends.is_empty();
+        if needs_single_template || !self.ensemble.has_row_requests() || !self.client.supports_task_keys()
         {
             return 0;
         }
         let template_bytes = self.template.weight();
         let (mut bytes, mut last) = (0, None);
-        let fitting = tasks.iter().zip(0..).take_while(|((at, body), offset)| {
-            let request = self.request_of(*at);
+        let fitting = tasks.iter().zip(0..).take_while(|((position, body), offset)| {
+            let request = self.request_of(*position);
             bytes += body.weight();
             if std::mem::replace(&mut last, request) != request {
                 bytes += template_bytes;
             }
-            let follows = self.template.submit.is_none()
+            let is_next_row = self.template.submit.is_none()
                 || self.next_row.map(|next| next + offset + 1)
-                    == Some(self.ensemble.number_of(*at));
-            follows && bytes <= BODY_BYTES_MAX
+                    == Some(self.ensemble.number_of(*position));
+            is_next_row && bytes <= BODY_BYTES_MAX
         });
         fitting.count()
     }
@@ -105,9 +105,9 @@ impl<'a> RowSubmitter<'a> {
         tasks: Vec<(u64, TaskBody)>,
     ) -> Result<(Vec<u64>, Vec<TaskRange>), ClientError> {
         let (mut rows, mut groups, mut last) = (Vec::new(), Vec::<TaskGroup>::new(), None);
-        for (at, body) in tasks {
-            let request = self.request_of(at);
-            rows.push(at);
+        for (position, body) in tasks {
+            let request = self.request_of(position);
+            rows.push(position);
             match groups.last_mut().filter(|_| request == last) {
                 Some(group) => group.tasks.push(body),
                 None => groups.push(TaskGroup {
@@ -121,7 +121,7 @@ impl<'a> RowSubmitter<'a> {
         Ok((rows, self.client.submit_groups(groups).await?))
     }
 
-    /// Submits rows that have the same request.
+    /// Submits rows that have the same resource request.
     async fn submit_equal(
         &mut self,
         request: Option<RowRequest>,
@@ -129,14 +129,14 @@ impl<'a> RowSubmitter<'a> {
         bodies: Vec<TaskBody>,
     ) -> Result<Vec<TaskRange>, ClientError> {
         let (template, options) = (self.template_with(request), &mut self.options);
-        let known = rows.iter().filter(|_| template.submit.is_some());
-        let known = known.map(|at| (self.ensemble.number_of(*at) - 1, 0));
+        let row_numbers = rows.iter().filter(|_| template.submit.is_some());
+        let row_numbers = row_numbers.map(|position| (self.ensemble.number_of(*position) - 1, 0));
         let tasks = NewTasks {
             amends: rows
                 .iter()
-                .filter_map(|at| options.amends.get(usize::try_from(*at).ok()?).copied())
+                .filter_map(|position| options.amends.get(usize::try_from(*position).ok()?).copied())
                 .collect(),
-            rows: known.collect(),
+            rows: row_numbers.collect(),
             bodies,
             begins: options.begins.take(),
         };
@@ -150,7 +150,7 @@ impl<'a> RowSubmitter<'a> {
     }
 }
 
-/// Returns a part for each run of consecutive rows that have become consecutive tasks.
+/// Groups consecutive rows that got consecutive task ids into parts.
 fn join_parts(rows: &[u64], ranges: &[TaskRange]) -> Vec<SubmittedPart> {
     let ids = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
     let mut parts: Vec<SubmittedPart> = Vec::new();

@@ -14,34 +14,35 @@ use crate::{Client, ClientError};
 /// each file that has changed since it was read or does not fit on the master's disk.
 ///
 /// # Errors
-/// Fails if the master cannot be reached or refuses the user.
+/// Fails if the master cannot be reached or denies the request.
 pub(crate) async fn send_inputs(
     client: &Client,
     files: &[(Digest, PathBuf)],
     source_urls: &[(FileRef, SourceUrl)],
 ) -> Result<BTreeMap<Digest, ClientError>, ClientError> {
-    let (mut parts, mut unsent) = (vec![files], BTreeMap::new());
-    while let Some(part) = parts.pop() {
-        let Err(error) = client.put_files(part).await else {
+    let (mut batches, mut failures) = (vec![files], BTreeMap::new());
+    while let Some(batch) = batches.pop() {
+        let Err(error) = client.put_files(batch).await else {
             continue;
         };
-        let is_full = matches!(
+        let is_disk_full = matches!(
             error,
             ClientError::Transfer(TransferError::Refused(RefusalReason::Disk))
         );
-        match part {
-            _ if !is_full && error.changed_path().is_none() => return Err(error),
-            [(digest, path)] if is_full => {
-                unsent.insert(*digest, ClientError::NoRoom { path: path.clone() });
+        match batch {
+            _ if !is_disk_full && error.changed_path().is_none() => return Err(error),
+            [(digest, path)] if is_disk_full => {
+                failures.insert(*digest, ClientError::NoRoom { path: path.clone() });
             }
             [(digest, _)] => {
                 dirs::forget_digests();
-                unsent.insert(*digest, error);
+                failures.insert(*digest, error);
             }
-            // Files share streams, so bisection finds the culprits. No file that has arrived is sent again.
-            _ => parts.extend(part.rchunks(part.len().div_ceil(2))),
+            // Bisect to find the failing files, because several files share one stream. Files that
+            // have already arrived are not sent again.
+            _ => batches.extend(batch.rchunks(batch.len().div_ceil(2))),
         }
     }
     client.put_source_urls(source_urls).await?;
-    Ok(unsent)
+    Ok(failures)
 }

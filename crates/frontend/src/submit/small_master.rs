@@ -1,5 +1,5 @@
-//! Submits the tasks of a run in groups, after its master has refused an input for lack of space
-//! (X11).
+//! Submits a run's tasks in groups after the master has run out of disk space, so that work
+//! continues as long as each task's own files fit (guarantee X11).
 //!
 //! Each group waits until the previous group's results are delivered, so that the master can delete
 //! the previous inputs.
@@ -15,20 +15,21 @@ use super::input_groups::{GROUP_POLL_INTERVAL, GroupUpload, GroupedTasks, InputG
 use crate::describe::ensemble::{EnsembleError, ReadableTasks};
 use crate::{Client, ClientError};
 
-/// What a run has sent to a master whose disk may be too small for all its inputs.
+/// Tracks a run's uploads, in case the master's disk is too small for all of them at once.
 #[derive(Debug, Default)]
 pub(super) struct InputBudget {
-    /// The path of each input so far. A later task may need one that the master has deleted.
+    /// The path of every input so far, because a later task may need a file that the master has
+    /// since deleted.
     pub paths: HashMap<Digest, PathBuf>,
     /// The tasks whose inputs may still be at the master.
     pub submitted: TaskSet,
-    /// None until an input is refused.
+    /// `None` until the master first rejects an input for lack of space.
     pub groups: Option<InputGroups>,
 }
 
 impl InputBudget {
-    /// Takes the next group from `tasks`, and sends its files when the master has free space. A
-    /// task whose own files are refused is returned as unreadable.
+    /// Waits for the previous group to finish, then takes the next group from `tasks` and uploads
+    /// its files. A task whose files are rejected even on their own is returned as unreadable.
     pub async fn send_group(
         &mut self,
         client: &Client,
@@ -74,13 +75,13 @@ impl GroupedTasks for UnsentRows<'_> {
     }
 
     fn paths(&self, count: usize) -> Vec<(Digest, PathBuf)> {
-        let own = self.tasks[..count]
+        let task_files = self.tasks[..count]
             .iter()
             .flat_map(|(_, task)| task.files());
         let digests = self
             .template
             .files()
-            .chain(own)
+            .chain(task_files)
             .map(|input| input.file.digest);
         let with_path = |digest| Some((digest, self.paths.get(&digest)?.clone()));
         BTreeSet::from_iter(digests)

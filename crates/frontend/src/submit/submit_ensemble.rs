@@ -1,5 +1,5 @@
-//! Submits an ensemble in parts, so that its first tasks run while its last files are still being
-//! read.
+//! Submits an ensemble (the tasks of one command, one per *row* of arguments) in batches called
+//! *parts*, so that its first tasks run while its last files are still being read.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ use crate::{Client, ClientError, TaskRange};
 pub struct SubmittedPart {
     /// The index of the part's first row, counted from 0.
     pub at: u64,
-    /// The tasks of the rows, in order.
+    /// The task ids of the rows, in order.
     pub ranges: Vec<TaskRange>,
     /// Rows whose files cannot be read, and why. They are not submitted.
     pub unreadable: Vec<(u64, String)>,
@@ -43,10 +43,11 @@ impl SubmittedPart {
     }
 }
 
-/// What the master keeps of an ensemble's tasks, if they have the key of a submit.
+/// Options for submitting an ensemble.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SubmitOptions {
-    /// The note that starts a new submit. If `None`, the tasks join an existing submit.
+    /// The note for the master to store with a new submit. If `None`, the tasks are added to an
+    /// existing submit.
     pub begins: Option<Vec<u8>>,
     /// Records each task before it is submitted.
     pub recorder: Option<Arc<Mutex<PlanRecorder>>>,
@@ -57,10 +58,11 @@ pub(crate) struct SubmitOptions {
     pub takes_results: bool,
 }
 
-/// Submits all of `ensemble` that a master does not have, and sends each part to `submitted`.
+/// Submits the unsubmitted tasks of `ensemble`, and reports each part on `submitted`.
 ///
-/// A part waits until its first row is below `window_end`, and has no more rows than the first window.
-/// Once `stop` is true, a submit in progress is completed, but the transfer of files is not.
+/// A part waits until its first row is below `window_end`, and is no larger than the initial
+/// window. When `stop` becomes true, a submit request in progress is completed, but uploads are
+/// abandoned.
 ///
 /// # Errors
 /// Fails if a file that all tasks need cannot be read, or the master cannot be reached or refuses.
@@ -74,10 +76,10 @@ pub(crate) async fn submit_ensemble(
 ) -> Result<(), CommandError> {
     let part_rows_max = (*window_end.borrow()).clamp(1, BATCH_MAX as u64);
     let mut sender = FileSender::new(client);
-    let Some(sent) = run_unless_stopped(&mut stop, sender.send_template(ensemble)).await else {
+    let Some(send_result) = run_unless_stopped(&mut stop, sender.send_template(ensemble)).await else {
         return Ok(());
     };
-    let (template, input_files) = sent?;
+    let (template, input_files) = send_result?;
     sender.budget = options.takes_results.then(|| InputBudget {
         paths: template.files.iter().cloned().collect(),
         ..InputBudget::default()
@@ -89,14 +91,14 @@ pub(crate) async fn submit_ensemble(
         .unsubmitted_count()
         .min(FIRST_PART_ROWS.min(part_rows_max));
     let clock = Clock::start();
-    let mut template_sent = clock.now();
-    let mut preparing = prepare(input_files, rows.clone());
+    let mut template_sent_at = clock.now();
+    let mut prepare_task = prepare(input_files, rows.clone());
     while !rows.is_empty() {
-        let has_room = async { window_end.wait_for(|end| rows.start < *end).await.is_ok() };
-        if run_unless_stopped(&mut stop, has_room).await != Some(true) {
+        let window_opened = async { window_end.wait_for(|end| rows.start < *end).await.is_ok() };
+        if run_unless_stopped(&mut stop, window_opened).await != Some(true) {
             return Ok(());
         }
-        let Some((prepared, files)) = run_unless_stopped(&mut stop, join_blocking(preparing)).await
+        let Some((prepared, files)) = run_unless_stopped(&mut stop, join_blocking(prepare_task)).await
         else {
             return Ok(());
         };
@@ -107,21 +109,21 @@ pub(crate) async fn submit_ensemble(
                 .unsubmitted_count()
                 .min(rows.end.saturating_add(rows_max));
         // The next part is prepared while this one is sent.
-        preparing = prepare(files, next.clone());
-        let Some(sent) = run_unless_stopped(&mut stop, sender.send(&prepared)).await else {
+        prepare_task = prepare(files, next.clone());
+        let Some(send_result) = run_unless_stopped(&mut stop, sender.send(&prepared)).await else {
             return Ok(());
         };
-        if let Some(changed) = sent? {
-            let (next_part, files) = join_blocking(preparing).await;
+        if let Some(changed_path) = send_result? {
+            let (next_part, files) = join_blocking(prepare_task).await;
             if let Ok(next_part) = next_part {
                 sender.add(&next_part);
             }
-            let files = copy_changed(files, changed).await?;
-            preparing = prepare(files, rows.clone());
+            let files = copy_changed(files, changed_path).await?;
+            prepare_task = prepare(files, rows.clone());
             continue;
         }
-        if clock.now().since(template_sent) > TEMPLATE_CHECK_INTERVAL {
-            template_sent = clock.now();
+        if clock.now().since(template_sent_at) > TEMPLATE_CHECK_INTERVAL {
+            template_sent_at = clock.now();
             client.put_files(&template.files).await?;
         }
         let mut rest = prepared.value;
@@ -137,7 +139,7 @@ pub(crate) async fn submit_ensemble(
     Ok(())
 }
 
-/// Submits tasks whose files the master has, until `stop` is true, and sends their parts to
+/// Submits tasks whose files are already uploaded, until `stop` is true, and reports the parts on
 /// `submitted`.
 async fn submit_group(
     submitter: &mut RowSubmitter<'_>,
@@ -152,7 +154,7 @@ async fn submit_group(
             if let Some(budget) = &mut sender.budget {
                 budget.submitted.extend(part.ranges.iter().copied());
             }
-            // A receiver that is gone has set `stop` as well.
+            // Ignore send errors, because a receiver that is gone has also set `stop`.
             let _sent = submitted.send(part).await;
         }
     }
@@ -174,9 +176,10 @@ struct FileSender<'a> {
     client: &'a Client,
     /// Files that the master may lack.
     unsent: Vec<(Digest, PathBuf)>,
-    /// The number of times that a file may still change while it is sent.
+    /// How many more times an upload is retried because a file changed.
     changes_left: u32,
-    /// None if a refused input ends the submit.
+    /// State for uploading in groups when the master's disk is full. If `None`, a full disk fails
+    /// the submit.
     budget: Option<InputBudget>,
 }
 
@@ -190,7 +193,7 @@ impl FileSender<'_> {
         }
     }
 
-    /// Reads and sends the files of all tasks.
+    /// Builds the template, and uploads the files that all tasks share.
     async fn send_template(
         &mut self,
         ensemble: &Arc<Ensemble>,
@@ -198,18 +201,19 @@ impl FileSender<'_> {
         let mut input_files =
             InputFiles::with_hash_cache().with_site_data(self.client.data_finder());
         loop {
-            let shared = Arc::clone(ensemble);
-            let prepared = spawn_blocking(move || (shared.template(&mut input_files), input_files));
+            let thread_ensemble = Arc::clone(ensemble);
+            let prepared = spawn_blocking(move || (thread_ensemble.template(&mut input_files), input_files));
             let (template, files) = join_blocking(prepared).await;
             let template = template?;
-            let Some(changed) = self.send(&template).await? else {
+            let Some(changed_path) = self.send(&template).await? else {
                 return Ok((template, files));
             };
-            input_files = copy_changed(files, changed).await?;
+            input_files = copy_changed(files, changed_path).await?;
         }
     }
 
-    /// Takes the tasks of a part that can be submitted now: all, unless the master is short of space.
+    /// Takes the tasks that can be submitted now from `part`. That is all of them, unless the
+    /// master is short of disk space.
     async fn next_group(
         &mut self,
         template: &Template,
@@ -229,7 +233,7 @@ impl FileSender<'_> {
         }
     }
 
-    /// Adds the files of a part that is prepared once more.
+    /// Queues the files of a part for upload.
     fn add<T>(&mut self, prepared: &Prepared<T>) {
         if let Some(budget) = &mut self.budget {
             budget.paths.extend(prepared.files.iter().cloned());
@@ -240,7 +244,8 @@ impl FileSender<'_> {
         self.unsent.extend_from_slice(&prepared.files);
     }
 
-    /// Sends the files of a part. Returns the path of one that has changed or gone since it was read.
+    /// Uploads the files of a part. If a file has changed or disappeared since it was hashed,
+    /// returns its path.
     async fn send<T>(&mut self, prepared: &Prepared<T>) -> Result<Option<PathBuf>, ClientError> {
         self.add(prepared);
         let unsent = send_inputs(self.client, &self.unsent, &prepared.source_urls).await?;
@@ -255,14 +260,14 @@ impl FileSender<'_> {
             self.budget.as_mut().ok_or(error)?.groups = Some(InputGroups::default());
             return Ok(None);
         }
-        let changed = error
+        let changed_path = error
             .changed_path()
             .filter(|_| self.changes_left > 0)
             .cloned()
             .ok_or(error)?;
         self.changes_left -= 1;
-        self.unsent.retain(|(_, path)| *path != changed);
-        Ok(Some(changed))
+        self.unsent.retain(|(_, path)| *path != changed_path);
+        Ok(Some(changed_path))
     }
 }
 
@@ -270,12 +275,12 @@ impl FileSender<'_> {
 /// file is next read.
 async fn copy_changed(
     mut input_files: InputFiles,
-    changed: PathBuf,
+    changed_path: PathBuf,
 ) -> Result<InputFiles, ClientError> {
     let copy = spawn_blocking(move || {
-        let copied = input_files.copy_changed(&changed);
-        if let Err(error) = copied {
-            tracing::debug!(path = %changed.display(), %error, "a changed file cannot be copied");
+        let result = input_files.copy_changed(&changed_path);
+        if let Err(error) = result {
+            tracing::debug!(path = %changed_path.display(), %error, "a changed file cannot be copied");
         }
         input_files
     });
@@ -318,7 +323,7 @@ fn prepare(
     spawn_blocking(move || (read(&mut input_files), input_files))
 }
 
-/// Waits for a blocking task, and passes on its panic.
+/// Waits for a blocking task, and propagates its panic.
 pub(crate) async fn join_blocking<T: 'static>(task: BlockingTask<T>) -> T {
     match task.await {
         Ok(value) => value,
@@ -326,15 +331,15 @@ pub(crate) async fn join_blocking<T: 'static>(task: BlockingTask<T>) -> T {
     }
 }
 
-/// Rows of the first part: enough for the first task of every worker of a small federation.
+/// Size of the first part: enough to give every worker of a small federation its first task.
 const FIRST_PART_ROWS: u64 = 64;
 
-/// Submitted parts that the receiver has not read.
+/// Capacity of the channel for submitted parts.
 pub const SUBMITTED_PARTS_MAX: usize = 64;
 
-/// Files of one ensemble that may change while they are sent.
+/// Maximum number of times per ensemble that a file may change during its upload.
 const CHANGES_MAX: u32 = 1_000;
 
-/// The time after which the common files are offered again. A master deletes them if the connection
-/// is cut and all submitted tasks have ended.
+/// Interval at which the shared files are uploaded again if missing. The master deletes them if the
+/// connection breaks and all submitted tasks have ended.
 const TEMPLATE_CHECK_INTERVAL: Span = Span(UNNEEDED_GRACE.0 / 2);

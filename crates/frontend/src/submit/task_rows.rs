@@ -1,19 +1,20 @@
-//! Maps the ids of submitted tasks to rows of the ensemble.
+//! Maps the ids of a command's submitted tasks to their rows, the positions of their arguments in
+//! the run.
 
 use muster_proto::TaskId;
 
 use crate::TaskRange;
 use crate::submit::submit_ensemble::SubmittedPart;
 
-/// The rows of submitted tasks.
+/// A run-length encoded map from task id to row.
 #[derive(Debug, Default)]
 pub struct TaskRows {
-    /// Sorted by task.
+    /// The ranges, sorted by first task.
     runs: Vec<Run>,
     submitted: u64,
 }
 
-/// Consecutive tasks that map to consecutive rows: a "run" as in run-length encoding.
+/// Consecutive tasks that map to consecutive rows.
 #[derive(Debug)]
 struct Run {
     first_task: TaskId,
@@ -31,11 +32,11 @@ impl TaskRows {
         let mut row = submitted.at;
         for (first, last) in submitted.ranges {
             let count = last.0 - first.0 + 1;
-            let after = self.runs.partition_point(|run| run.first_task < first);
-            match after.checked_sub(1).map(|before| &mut self.runs[before]) {
+            let next_index = self.runs.partition_point(|run| run.first_task < first);
+            match next_index.checked_sub(1).map(|previous| &mut self.runs[previous]) {
                 Some(run) if run.is_followed_by(first, row) => run.count += count,
                 Some(_) | None => self.runs.insert(
-                    after,
+                    next_index,
                     Run {
                         first_task: first,
                         first_row: row,
@@ -51,30 +52,31 @@ impl TaskRows {
 
     /// Returns the row of a task, counted from 0.
     pub fn row(&self, task: TaskId) -> Option<u64> {
-        let after = self.runs.partition_point(|run| run.first_task <= task);
-        let run = self.runs.get(after.checked_sub(1)?)?;
+        let next_index = self.runs.partition_point(|run| run.first_task <= task);
+        let run = self.runs.get(next_index.checked_sub(1)?)?;
         let offset = task.0 - run.first_task.0;
         (offset < run.count).then(|| run.first_row + offset)
     }
 
-    /// Notes, once, that a task has ended. Consecutive tasks are forgotten when all of them have.
+    /// Marks a task as ended. Call this only once per task. A range is dropped when all its tasks
+    /// have ended.
     pub fn mark_ended(&mut self, task: TaskId) {
-        let after = self.runs.partition_point(|run| run.first_task <= task);
-        if let Some(at) = after.checked_sub(1) {
-            self.runs[at].ended += 1;
-            if self.runs[at].ended == self.runs[at].count {
-                self.runs.remove(at);
+        let next_index = self.runs.partition_point(|run| run.first_task <= task);
+        if let Some(index) = next_index.checked_sub(1) {
+            self.runs[index].ended += 1;
+            if self.runs[index].ended == self.runs[index].count {
+                self.runs.remove(index);
             }
         }
     }
 
-    /// Returns the ranges of all submitted tasks. Adjacent ones are merged.
+    /// Returns the id ranges that are still tracked, merging adjacent ones.
     pub fn ranges(&self) -> Vec<TaskRange> {
         let mut ranges: Vec<TaskRange> = Vec::new();
         for run in &self.runs {
             let last = TaskId(run.first_task.0 + run.count - 1);
             match ranges.last_mut() {
-                Some((_, before)) if before.0 + 1 == run.first_task.0 => *before = last,
+                Some((_, previous)) if previous.0 + 1 == run.first_task.0 => *previous = last,
                 Some(_) | None => ranges.push((run.first_task, last)),
             }
         }
@@ -111,12 +113,12 @@ mod tests {
             ranges: vec![range(8, 8), range(20, 21)],
             ..SubmittedPart::default()
         });
-        let found = |task| rows.row(TaskId(task));
+        let row_of = |task| rows.row(TaskId(task));
         assert_eq!(
-            (found(4), found(5), found(8), found(9)),
+            (row_of(4), row_of(5), row_of(8), row_of(9)),
             (None, Some(0), Some(3), None)
         );
-        assert_eq!((found(20), found(21), found(22)), (Some(4), Some(5), None));
+        assert_eq!((row_of(20), row_of(21), row_of(22)), (Some(4), Some(5), None));
         assert_eq!(rows.ranges(), [range(5, 8), range(20, 21)]);
         for task in [21, 5, 20] {
             rows.mark_ended(TaskId(task));

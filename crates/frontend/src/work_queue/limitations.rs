@@ -1,7 +1,7 @@
-//! The calls and parameters of Work Queue that have no effect here, or are refused, each with the
-//! reason.
+//! The Work Queue calls and tuning parameters that Muster ignores or rejects, each with the reason.
 
-/// Returns why a call or a parameter of `tune` does not do what it does in Work Queue. Calls have the names of Python's methods.
+/// Returns why Muster does not support a Work Queue call or `tune` parameter, or `None` if no
+/// limitation is known. Calls are identified by their Python method names.
 pub fn limitation(name: &str) -> Option<&'static str> {
     of_parameter(name).or(match name {
         "specify_max_retries" => Some(
@@ -41,7 +41,7 @@ pub fn limitation(name: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns why a parameter of `tune` has no effect.
+/// Returns why a `tune` parameter has no effect.
 pub(super) fn of_parameter(name: &str) -> Option<&'static str> {
     Some(match name {
         "asynchrony-multiplier" | "asynchrony-modifier" => {

@@ -1,5 +1,5 @@
-//! The master of a queue, with the port, name and password by which workers reach it, and the hosts
-//! that it avoids.
+//! Runs the embedded master behind a Work Queue manager, and manages its port, name, password and
+//! blocked hosts.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -15,7 +15,7 @@ use crate::queue::{
     CallError, MasterSettings, PortRange, QueueHandle, QueueRequest, catalog_addresses,
 };
 
-/// A change for which the master starts again, on the same port.
+/// A setting whose change restarts the master, on the same port.
 #[derive(Debug)]
 pub enum ListenerChange {
     /// The name by which workers find the master.
@@ -26,7 +26,7 @@ pub enum ListenerChange {
     Catalog(String),
 }
 
-/// The master of a queue.
+/// The embedded master and its settings.
 #[derive(Debug)]
 pub struct QueueListener {
     pub queue: Arc<QueueHandle>,
@@ -35,7 +35,7 @@ pub struct QueueListener {
     pub settings: MasterSettings,
     catalog: Option<String>,
     blocked: BTreeMap<String, DrainWindow>,
-    /// The number of times that a host was blocked.
+    /// How many times any host has been blocked, for the statistics.
     pub(super) block_count: u64,
 }
 
@@ -132,10 +132,10 @@ impl QueueListener {
     }
 }
 
-/// Returns the project for a name of Work Queue, which may have any letters.
+/// Converts a Work Queue name, which may contain any characters, to a valid project name.
 pub fn project_name(name: &str) -> String {
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
-    let mut name = name.replace(|letter| !is_allowed(letter), "_");
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
+    let mut name = name.replace(|character| !is_allowed(character), "_");
     name.truncate(NAME_BYTES_MAX);
     match name.trim_start_matches(['.', '-']) {
         "" => "queue".to_owned(),
@@ -144,14 +144,14 @@ pub fn project_name(name: &str) -> String {
 }
 
 fn ports_of_environment() -> Result<(u16, u16), CallError> {
-    let port = |end: &str| {
+    let port = |bound: &str| {
         let names = [
             "WORK_QUEUE_PORT".to_owned(),
-            format!("WORK_QUEUE_{end}_PORT"),
-            format!("TCP_{end}_PORT"),
+            format!("WORK_QUEUE_{bound}_PORT"),
+            format!("TCP_{bound}_PORT"),
         ];
-        let found = names.iter().find_map(|name| Some((name, variable(name)?)));
-        let parsed = found.map(|(name, text)| {
+        let setting = names.iter().find_map(|name| Some((name, variable(name)?)));
+        let parsed = setting.map(|(name, text)| {
             text.parse()
                 .map_err(|_| CallError::invalid(format!("{name}: a port must be from 0 to 65535")))
         });

@@ -1,4 +1,4 @@
-//! The logs of statistics and of transactions, in the forms that the tools of Work Queue read.
+//! Writes the statistics log and the transactions log, in the formats that Work Queue's tools read.
 
 use std::fmt::Arguments;
 use std::fs::File;
@@ -20,13 +20,13 @@ pub struct Logs {
 }
 
 impl Logs {
-    /// Writes a line of statistics each second in which the application waits.
+    /// Opens the statistics log, which gets one line per second while the application is in `wait`.
     pub fn open_stats(&mut self, path: &Path) -> Result<(), FileError> {
         self.stats = Some(create(path, &format!("# timestamp {FIELDS}\n"))?);
         Ok(())
     }
 
-    /// Writes a line for each event of a task.
+    /// Opens the transactions log, which gets one line per task event.
     pub fn open_transactions(&mut self, path: &Path) -> Result<(), FileError> {
         let header = "# time manager_pid MANAGER START|END\n# time manager_pid TASK id state category|result\n";
         self.transactions = Some(create(path, header)?);
@@ -69,9 +69,9 @@ impl Logs {
 }
 
 fn create(path: &Path, header: &str) -> Result<File, FileError> {
-    let created =
+    let result =
         File::create(path).and_then(|mut file| file.write_all(header.as_bytes()).map(|()| file));
-    created.map_err(|error| FileError::new(path, error))
+    result.map_err(|error| FileError::new(path, error))
 }
 
 fn write_line(file: Option<&File>, text: Arguments<'_>) {

@@ -1,4 +1,7 @@
 //! Submits, waits for and cancels tasks, as a Work Queue manager does.
+//!
+//! A task has an *id*, which the application sees, and a *number* in the underlying Muster queue.
+//! It is *held* in this process while its category is at its concurrency limit.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -27,7 +30,8 @@ use crate::queue::{CallError, EndedTask, NewTask, PortRange, QueueRequest};
 #[derive(Debug)]
 pub struct SharedManager {
     manager: Mutex<Manager>,
-    /// The process that created the manager. In a forked child, the lock may never be released.
+    /// The process that created the manager. Checked before locking, because in a forked child the
+    /// lock may never be released.
     pid: u32,
 }
 
@@ -52,7 +56,7 @@ pub struct Manager {
     pub(super) tasks: TaskTable,
     pub(super) categories: BTreeMap<String, Category>,
     pub(super) started_ms: u64,
-    /// The ids of the tasks at the master, by their numbers at the connection.
+    /// The ids of the tasks at the master, keyed by queue number.
     pub(super) ids: BTreeMap<u64, u64>,
     next_id: u64,
     open_inputs: OpenInputs,
@@ -65,13 +69,13 @@ pub struct Manager {
 #[derive(Debug, Default)]
 pub(super) struct Category {
     pub counters: Stats,
-    /// The most tasks that may be at the master.
+    /// Maximum number of this category's tasks at the master.
     sent_max: Option<u64>,
     sent_count: u64,
     held: BTreeMap<u64, ReadyTask>,
 }
 
-/// A task in the form for the master.
+/// A translated task that is ready to be sent to the master.
 #[derive(Debug)]
 struct ReadyTask {
     template: Arc<Template>,
@@ -102,7 +106,7 @@ impl SharedManager {
         })
     }
 
-    /// Returns the manager, with the outcomes that have arrived.
+    /// Locks the manager, and processes the outcomes that have arrived.
     pub fn lock(&self) -> Result<MutexGuard<'_, Manager>, CallError> {
         if std::process::id() != self.pid {
             return Err(CallError::Forked);
@@ -115,7 +119,7 @@ impl SharedManager {
     /// Waits for a task to end, optionally limited to a tag, and removes it.
     pub fn wait(&self, tag: Option<&str>, timeout: Duration) -> Result<Waited, CallError> {
         let clock = Clock::start();
-        let begun = clock.now();
+        let started_at = clock.now();
         loop {
             let mut manager = self.lock()?;
             for path in manager.open_inputs.take_changed() {
@@ -138,11 +142,11 @@ impl SharedManager {
             }
             let (queue, count) = (Arc::clone(&manager.listener.queue), manager.received_count);
             drop(manager);
-            let left = timeout.saturating_sub(Duration::from_micros(clock.now().since(begun).0));
+            let remaining = timeout.saturating_sub(Duration::from_micros(clock.now().since(started_at).0));
             queue
                 .state()
-                .wait_for_redirected(count, left.min(LOOK_INTERVAL))?;
-            if left.is_zero() {
+                .wait_for_redirected(count, remaining.min(LOOK_INTERVAL))?;
+            if remaining.is_zero() {
                 return Ok(Waited::TimedOut);
             }
         }
@@ -150,7 +154,8 @@ impl SharedManager {
 }
 
 impl Manager {
-    /// Submits a task; returns its id and its resources. A missing input is no error here: it is the result of the task.
+    /// Submits a task, and returns its id and allocated resources. A missing input is reported in
+    /// the task's result instead of as an error.
     pub fn submit(&mut self, spec: TaskSpec) -> Result<(u64, Amounts), CallError> {
         let (id, mut entry) = (self.next_id, self.entry_of(&spec));
         let template = self
@@ -158,7 +163,7 @@ impl Manager {
             .template(wall_ms(), id, &spec, &entry.allocated)?;
         let template = self.listener.queue.share_template(template)?;
         self.open_inputs.add(&spec);
-        let placed = spec.translate().and_then(|(mut task, watched)| {
+        let result = spec.translate().and_then(|(mut task, watched)| {
             let must_wait = self.fixed_inputs.fix(wall_ms(), &mut task.inputs);
             let ready = ReadyTask {
                 template,
@@ -178,14 +183,14 @@ impl Manager {
             }
             Ok(())
         });
-        let missing = match placed {
+        let input_error = match result {
             Ok(()) => None,
             Err(error @ CallError::File(_)) => Some(error),
             Err(error) => return Err(error),
         };
         let allocated = entry.allocated.clone();
         self.add(entry);
-        if let Some(error) = missing {
+        if let Some(error) = input_error {
             self.end(id, TaskReport::not_submitted(&error));
         }
         Ok((id, allocated))
@@ -198,14 +203,15 @@ impl Manager {
         id
     }
 
-    /// Ends all open tasks of a queue that has lost its master, so that waits return them with the reason.
+    /// Fails all unfinished tasks with `error`, so that `wait` returns them. Used when the master
+    /// is lost.
     pub fn fail_all(&mut self, error: &CallError) {
-        let open = self
+        let unfinished = self
             .tasks
             .entries()
             .iter()
             .filter(|(_, entry)| !matches!(entry.stage, Stage::Ended { .. }));
-        for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
+        for id in unfinished.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.withdraw(id);
             self.end(id, TaskReport::not_submitted(error));
         }
@@ -230,19 +236,19 @@ impl Manager {
         self.tasks.first(tag)
     }
 
-    /// Makes the next id at least `least`; returns it.
-    pub fn raise_next_id(&mut self, least: i64) -> u64 {
-        self.next_id = self.next_id.max(least.try_into().unwrap_or(0));
+    /// Raises the next task id to at least `minimum`, and returns it.
+    pub fn raise_next_id(&mut self, minimum: i64) -> u64 {
+        self.next_id = self.next_id.max(minimum.try_into().unwrap_or(0));
         self.next_id
     }
 
     /// Limits how many tasks of a category are at the master. A negative value means no limit.
-    pub fn set_max_concurrent(&mut self, category: &str, most: i64) {
-        self.category(category).sent_max = most.try_into().ok();
+    pub fn set_max_concurrent(&mut self, category: &str, limit: i64) {
+        self.category(category).sent_max = limit.try_into().ok();
         self.release(category);
     }
 
-    /// Changes how workers reach the master. Possible until a task is submitted.
+    /// Changes how workers reach the master. Fails once a task has been submitted.
     pub fn restart(&mut self, change: ListenerChange) -> Result<(), CallError> {
         if self
             .categories
@@ -256,7 +262,7 @@ impl Manager {
         self.listener.restart(change)
     }
 
-    /// Ends the logs, and stops the master with its tasks.
+    /// Closes the logs, and stops the master and its tasks.
     pub fn close(&mut self) {
         if self.logs.has_stats() {
             self.log_stats();
@@ -291,15 +297,15 @@ impl Manager {
         id
     }
 
-    /// Hands a task to the master; returns its number at the connection.
+    /// Sends a task to the master, and returns its queue number.
     fn send(&mut self, id: u64, ready: ReadyTask) -> Result<u64, CallError> {
         let queue = &self.listener.queue;
         let number = queue.state().reserve_number();
         queue
             .state()
             .redirect(number, Some(self.outcomes.0.clone()));
-        let submitted = queue.submit(number, &ready.template, ready.task);
-        submitted.inspect_err(|_| queue.state().redirect(number, None))?;
+        let result = queue.submit(number, &ready.template, ready.task);
+        result.inspect_err(|_| queue.state().redirect(number, None))?;
         queue.watch(number, ready.watched)?;
         self.ids.insert(number, id);
         self.category(&ready.template.category).sent_count += 1;
@@ -322,7 +328,7 @@ impl Manager {
     fn receive(&mut self) {
         while let Ok(ended) = self.outcomes.1.try_recv() {
             self.received_count += 1;
-            // A cancelled task is not known any more.
+            // Skip the outcomes of cancelled tasks, which are no longer in `ids`.
             let Some(id) = self.ids.remove(&ended.record.number) else {
                 continue;
             };
@@ -340,7 +346,7 @@ impl Manager {
         }
     }
 
-    /// Ends a held or sent task, and gives its place to the next.
+    /// Ends a held or sent task, and sends the next held task of its category.
     fn finish(&mut self, id: u64, report: TaskReport) {
         let category = self.withdraw(id);
         self.end(id, report);
@@ -349,7 +355,8 @@ impl Manager {
         }
     }
 
-    /// Takes a task out of its category, and from the master if it is still there. Returns the category.
+    /// Removes a task from its category, and cancels it at the master if necessary. Returns the
+    /// category.
     fn withdraw(&mut self, id: u64) -> Option<String> {
         let entry = self.tasks.entries().get(&id)?;
         let category = self.categories.get_mut(&entry.category)?;
@@ -357,7 +364,7 @@ impl Manager {
         if let Stage::Sent { number } = entry.stage {
             category.sent_count -= 1;
             if self.ids.remove(&number).is_some() {
-                // A master that has ended runs nothing.
+                // Ignore errors: if the master has stopped, the task is not running anyway.
                 self.listener
                     .queue
                     .send(|reply| QueueRequest::Cancel(vec![number], reply))
@@ -398,7 +405,7 @@ impl Manager {
 
 impl Category {
     fn is_full(&self) -> bool {
-        self.sent_max.is_some_and(|most| self.sent_count >= most)
+        self.sent_max.is_some_and(|limit| self.sent_count >= limit)
     }
 }
 

@@ -8,14 +8,15 @@ use std::path::PathBuf;
 
 use super::{FileSpec, TaskSpec};
 
-/// The inputs that were open for writing since the last wait, with their sizes and times then.
+/// The inputs submitted since the last `wait` that were open for writing, with their size and
+/// modification time at submission.
 #[derive(Debug, Default)]
 pub(super) struct OpenInputs(BTreeMap<PathBuf, (u64, i64, i64)>);
 
 impl OpenInputs {
     /// Records which of a task's inputs this process has open for writing.
     pub fn add(&mut self, spec: &TaskSpec) {
-        let mut written = None;
+        let mut writable_files = None;
         for file in &spec.files {
             let (FileSpec::Input(path) | FileSpec::Piece(path, ..)) = &file.spec else {
                 continue;
@@ -25,13 +26,13 @@ impl OpenInputs {
             else {
                 continue;
             };
-            for (open_path, found) in written.get_or_insert_with(written_files) {
-                let is_same = (found.dev(), found.ino()) == (input.dev(), input.ino());
-                if is_same || open_path.starts_with(&path) {
-                    let name = if is_same { &path } else { &*open_path };
+            for (open_path, stat) in writable_files.get_or_insert_with(written_files) {
+                let is_same_file = (stat.dev(), stat.ino()) == (input.dev(), input.ino());
+                if is_same_file || open_path.starts_with(&path) {
+                    let name = if is_same_file { &path } else { &*open_path };
                     self.0
                         .entry(name.clone())
-                        .or_insert_with(|| state_of(found));
+                        .or_insert_with(|| state_of(stat));
                 }
             }
         }
@@ -39,14 +40,14 @@ impl OpenInputs {
 
     /// Returns the recorded inputs that have changed since submission, and clears the list.
     pub fn take_changed(&mut self) -> impl Iterator<Item = PathBuf> + use<> {
-        let all = std::mem::take(&mut self.0).into_iter();
-        all.filter(|(path, before)| fs::metadata(path).is_ok_and(|now| state_of(&now) != *before))
+        let inputs = std::mem::take(&mut self.0).into_iter();
+        inputs.filter(|(path, at_submit)| fs::metadata(path).is_ok_and(|current| state_of(&current) != *at_submit))
             .map(|(path, _)| path)
     }
 }
 
-fn state_of(found: &Metadata) -> (u64, i64, i64) {
-    (found.len(), found.mtime(), found.mtime_nsec())
+fn state_of(stat: &Metadata) -> (u64, i64, i64) {
+    (stat.len(), stat.mtime(), stat.mtime_nsec())
 }
 
 /// Returns the files that this process has open for writing.
@@ -55,16 +56,16 @@ fn written_files() -> Vec<(PathBuf, Metadata)> {
         .into_iter()
         .flatten()
         .flatten();
-    // The mode of the link says how the file was opened.
-    let written =
+    // The permission bits of a link in `/proc/self/fd` show the descriptor's access mode.
+    let writable_files =
         descriptors.filter(|link| link.metadata().is_ok_and(|link| link.mode() & 0o200 != 0));
-    written
+    writable_files
         .filter_map(|link| {
             Some((
                 fs::metadata(link.path()).ok().filter(Metadata::is_file)?,
                 link,
             ))
         })
-        .filter_map(|(found, link)| Some((fs::read_link(link.path()).ok()?, found)))
+        .filter_map(|(stat, link)| Some((fs::read_link(link.path()).ok()?, stat)))
         .collect()
 }

@@ -7,7 +7,7 @@ use muster_transport::identity::{Authority, SECRET_BYTES};
 
 use crate::records::dirs;
 
-/// A password cannot be used.
+/// The password is empty.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the password is empty: generate a long random password, for example with openssl rand -hex 32"
@@ -51,10 +51,10 @@ pub fn keys_of_password(password: &[u8]) -> Result<PathBuf, CommandError> {
 
 /// Separates these keys from other keys derived from the same password.
 const SALT: &[u8] = b"muster: password of work_queue";
-/// Enough bytes for the secret and for the directory name.
+/// Length of the scrypt output: enough for the secret and the directory name.
 const DERIVED_BYTES: usize = 48;
 const NAME_BYTES: usize = 8;
-/// Memory and time to try one password: 64 MiB and a quarter of a second (RFC 7914).
+/// The scrypt cost parameters (RFC 7914). One guess takes 64 MiB and about a quarter of a second.
 const COST_LOG_N: u8 = 16;
 const COST_R: u32 = 8;
 const COST_P: u32 = 1;

@@ -10,7 +10,7 @@ use super::Amounts;
 use super::task_spec::{MIB, UNMADE_MARK};
 use crate::queue::{CallError, EndedTask, TaskError};
 
-/// A task that has ended, in the terms of Work Queue.
+/// A finished task, described in Work Queue's terms.
 #[derive(Debug, Default)]
 pub struct TaskReport {
     /// The id that `submit` returned.
@@ -27,7 +27,7 @@ pub struct TaskReport {
 }
 
 impl TaskReport {
-    /// The report of a task with an outcome.
+    /// Creates the report for a task with an outcome.
     pub(super) fn of(ended: EndedTask) -> TaskReport {
         let files = &ended.downloaded;
         let (result, return_status) = if files
@@ -47,7 +47,7 @@ impl TaskReport {
         }
     }
 
-    /// The report of a task whose end time has passed.
+    /// Creates the report for a task whose deadline has passed.
     pub(super) fn expired(ended: Option<EndedTask>) -> TaskReport {
         TaskReport {
             result: END_TIME,
@@ -57,7 +57,7 @@ impl TaskReport {
         }
     }
 
-    /// The report of a task that has not reached the master.
+    /// Creates the report for a task that never reached the master.
     pub(super) fn not_submitted(error: &CallError) -> TaskReport {
         let (result, reason) = if matches!(error, CallError::File(_)) {
             (INPUT_MISSING, format!("an input is missing: {error}\n"))
@@ -127,7 +127,7 @@ impl TaskReport {
     }
 }
 
-/// Returns the name of one of `WORK_QUEUE_RESULT_*`.
+/// Returns the name of a `WORK_QUEUE_RESULT_*` value.
 pub fn result_name(result: i32) -> &'static CStr {
     match result {
         SUCCESS => c"SUCCESS",

@@ -1,4 +1,5 @@
-//! The settings of a queue and of its categories, and the template that they give a task.
+//! Work Queue's queue-wide and per-category settings, and their conversion to a Muster task
+//! template.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +12,22 @@ use super::limitations::of_parameter;
 use super::task_spec::MIB;
 use crate::queue::{CallError, cores_milli, default_template, parse_command};
 
-/// Resources by their names in Work Queue: `memory` and `disk` in MB, times in seconds.
+/// Resource amounts, keyed by their Work Queue names. `memory` and `disk` are in MB, and times in
+/// seconds.
 pub type Amounts = BTreeMap<String, f64>;
 
-/// The meaning of resources that are set for a category.
+/// How a category's resource amounts apply to its tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bound {
-    /// The least that a task gets.
+    /// The minimum allocation.
     Min,
     /// The default for a task that requests nothing.
     First,
-    /// The most that a task gets, and the default without `First`.
+    /// The maximum allocation, and the default if `First` is not set.
     Max,
 }
 
-/// The settings of a queue. Where a category is optional, `None` means all.
+/// The settings of a queue. In methods with an optional category, `None` sets the queue-wide value.
 #[derive(Debug, Default)]
 pub struct Settings {
     algorithm: Option<Algorithm>,
@@ -44,13 +46,13 @@ struct CategorySettings {
 }
 
 impl Settings {
-    /// Sets one of `WORK_QUEUE_SCHEDULE_*` for tasks without their own.
+    /// Sets the default `WORK_QUEUE_SCHEDULE_*` algorithm.
     pub fn set_algorithm(&mut self, number: i32) -> Result<(), CallError> {
         self.algorithm = parse_algorithm(number)?;
         Ok(())
     }
 
-    /// Sets one of `WORK_QUEUE_TASK_ORDER_*`.
+    /// Sets the task order to a `WORK_QUEUE_TASK_ORDER_*` value.
     pub fn set_task_order(&mut self, order: i32) -> Result<(), CallError> {
         if !(0..=1).contains(&order) {
             return Err(CallError::invalid(format!(
@@ -61,12 +63,14 @@ impl Settings {
         Ok(())
     }
 
-    /// Aborts attempts after this multiple of the mean run time. 0: never. Below 0: as for all categories.
+    /// Sets the multiple of the mean run time after which attempts are aborted. Zero disables
+    /// aborting, and a negative value selects the queue-wide setting.
     pub fn set_fast_abort(&mut self, category: Option<String>, multiplier: f64) {
         self.of_mut(category).fast_abort = (multiplier >= 0.0).then_some(multiplier);
     }
 
-    /// Sets one of `WORK_QUEUE_ALLOCATION_MODE_*`. The bucketing modes are taken for `MAX_THROUGHPUT`.
+    /// Sets a category's `WORK_QUEUE_ALLOCATION_MODE_*`. The bucketing modes are treated as
+    /// `MAX_THROUGHPUT`.
     pub fn set_mode(&mut self, category: String, mode: i32) -> Result<(), CallError> {
         self.of_mut(Some(category)).allocation = match mode {
             0 => None,
@@ -82,14 +86,14 @@ impl Settings {
         Ok(())
     }
 
-    /// Replaces a bound of resources.
+    /// Sets the minimum, default or maximum resources.
     pub fn set_bound(&mut self, category: Option<String>, bound: Bound, amounts: &Amounts) {
         self.of_mut(category)
             .bounds
             .insert(bound, requested(amounts));
     }
 
-    /// Sets a parameter; returns whether Work Queue has it. Parameters with a
+    /// Sets a tuning parameter, and returns whether the name is known. Parameters with a
     /// [`limitation`](super::limitation) have no effect.
     pub fn tune(&mut self, name: &str, value: f64) -> bool {
         match name {
@@ -100,35 +104,37 @@ impl Settings {
         true
     }
 
-    /// The number of waiting tasks below which a queue always wants more.
+    /// Returns the number of waiting tasks below which `hungry` always asks for more.
     pub(super) fn hungry_minimum(&self) -> u64 {
         self.hungry_minimum.unwrap_or(10)
     }
 
-    /// Returns a task's resources, which default to its category's, within the bounds of both.
+    /// Returns a task's resources: its request, with defaults and bounds from its category and the
+    /// queue.
     pub(super) fn allocate(&self, task: &TaskSpec) -> Amounts {
         let mut amounts = requested(&task.resources);
-        // A first guess must not limit allocations that are based on measurements.
+        // With automatic allocation, ignore `First`, so that it does not limit allocations based on
+        // measurements.
         let defaults: &[Bound] = match self.allocation(task) {
             None => &[Bound::First, Bound::Max],
             Some(_) => &[Bound::Max],
         };
-        let of = |bound: &'static Bound| {
+        let amounts_for = |bound: &'static Bound| {
             self.scopes(task)
                 .filter_map(move |scope| scope.bounds.get(bound))
                 .flatten()
         };
-        for (name, value) in defaults.iter().flat_map(of) {
+        for (name, value) in defaults.iter().flat_map(amounts_for) {
             amounts.entry(name.clone()).or_insert(*value);
         }
-        for (name, least) in of(&Bound::Min) {
+        for (name, minimum) in amounts_for(&Bound::Min) {
             let amount = amounts.entry(name.clone()).or_default();
-            *amount = amount.max(*least);
+            *amount = amount.max(*minimum);
         }
-        for (name, most) in of(&Bound::Max) {
+        for (name, maximum) in amounts_for(&Bound::Max) {
             amounts
                 .entry(name.clone())
-                .and_modify(|amount| *amount = amount.min(*most));
+                .and_modify(|amount| *amount = amount.min(*maximum));
         }
         let has_gpus = amounts.get("gpus").is_some_and(|gpus| *gpus > 0.0);
         amounts
@@ -146,10 +152,10 @@ impl Settings {
         allocated: &Amounts,
     ) -> Result<Template, CallError> {
         let amount = |name: &str| allocated.get(name).copied().unwrap_or(0.0);
-        let until_end = task
+        let until_deadline = task
             .end_ms
             .map(|end_ms| end_ms.saturating_sub(now_ms).div_ceil(1_000).max(1) as f64);
-        let limits = [task.time_limit_s, Some(amount("wall_time")), until_end]
+        let limits = [task.time_limit_s, Some(amount("wall_time")), until_deadline]
             .into_iter()
             .flatten();
         let limit = limits
@@ -159,7 +165,7 @@ impl Settings {
             .scopes(task)
             .find_map(|scope| scope.fast_abort)
             .filter(|factor| *factor > 0.0);
-        let usual = if task.preferred.is_empty() {
+        let default_algorithm = if task.preferred.is_empty() {
             Algorithm::FirstCome
         } else {
             Algorithm::PreferredHosts
@@ -180,7 +186,7 @@ impl Settings {
                     .map(|factor| (factor.clamp(1.0, 1e3) * 100.0).round() as u32),
                 algorithm: parse_algorithm(task.algorithm)?
                     .or(self.algorithm)
-                    .unwrap_or(usual),
+                    .unwrap_or(default_algorithm),
                 preferred: task.preferred.clone(),
             },
             category: task.category.clone(),
@@ -241,7 +247,7 @@ impl Settings {
     }
 }
 
-/// Returns the amounts that can be allocated. A negative one counts as none.
+/// Keeps only the supported resources, and drops negative amounts, which mean "unset".
 fn requested(amounts: &Amounts) -> Amounts {
     let mut amounts = amounts.clone();
     amounts.retain(|name, value| {
@@ -268,9 +274,9 @@ fn parse_algorithm(number: i32) -> Result<Option<Algorithm>, CallError> {
 }
 
 const PRIORITY_MAX: i32 = 2_000_000_000;
-/// The number of tasks that have different priorities in the order LIFO.
+/// Number of consecutive tasks that get distinct priorities in LIFO order.
 const LIFO_TASKS: f64 = 1e6;
-/// A limit of thirty years counts as none.
+/// Time limits of this many seconds (about thirty years) or more count as unlimited.
 const TIME_LIMIT_MAX_S: f64 = 1e9;
 
 #[cfg(test)]
@@ -294,9 +300,9 @@ mod tests {
         for (category, multiplier) in [("never", 0.0), ("own", 1.5), ("as all", -1.0)] {
             settings.set_fast_abort(Some(category.to_owned()), multiplier);
         }
-        let found = ["never", "own", "as all", "other"]
+        let percentages = ["never", "own", "as all", "other"]
             .map(|name| template(&settings, name).policy.fast_abort_percent);
-        assert_eq!(found, [None, Some(150), Some(300), Some(300)]);
+        assert_eq!(percentages, [None, Some(150), Some(300), Some(300)]);
     }
 
     #[test]

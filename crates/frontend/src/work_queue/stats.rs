@@ -17,12 +17,12 @@ use crate::queue::{CallError, QueueRequest};
 #[derive(Debug, Default)]
 pub struct Stats(BTreeMap<&'static str, u64>);
 
-/// What statistics cover.
+/// Which tasks and workers the statistics cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StatsScope<'a> {
     /// All tasks; a foreman counts as one worker.
     Master,
-    /// All tasks, and the workers of foremen.
+    /// All tasks; the workers behind each foreman are counted individually.
     Hierarchy,
     /// The tasks of a category.
     Category(&'a str),
@@ -34,10 +34,10 @@ impl Stats {
         self.0.get(name).copied().unwrap_or(0)
     }
 
-    /// Returns all fields, also under their older names.
+    /// Returns all fields as JSON, including their legacy aliases.
     pub fn to_json(&self) -> Value {
         let mut fields = self.fields();
-        fields.extend(ALIASES.map(|(old, name)| (old.to_owned(), self.get(name).into())));
+        fields.extend(ALIASES.map(|(alias, name)| (alias.to_owned(), self.get(name).into())));
         let ratio = |part, whole| {
             (self.get(whole) > 0).then(|| self.get(part) as f64 / self.get(whole) as f64)
         };
@@ -51,7 +51,7 @@ impl Stats {
         fields
     }
 
-    /// Returns the fields under their present names.
+    /// Returns the fields without aliases.
     pub(super) fn fields(&self) -> Map<String, Value> {
         FIELDS
             .split(' ')
@@ -63,7 +63,7 @@ impl Stats {
         self.0.is_empty()
     }
 
-    /// Adds an amount to each of these fields, which are separated by blanks.
+    /// Adds `amount` to each field in the space-separated list `names`.
     pub(super) fn add(&mut self, names: &'static str, amount: u64) {
         for name in names.split(' ') {
             let sum = self.0.entry(name).or_default();
@@ -153,12 +153,12 @@ impl Manager {
 
     /// Returns the number of further tasks that would keep the workers busy.
     pub fn hungry(&self) -> Result<u64, CallError> {
-        let least = self.settings.hungry_minimum();
-        if self.tasks.open_count() < least {
-            return Ok(least - self.tasks.open_count());
+        let minimum = self.settings.hungry_minimum();
+        if self.tasks.open_count() < minimum {
+            return Ok(minimum - self.tasks.open_count());
         }
         let stats = self.stats(StatsScope::Master)?;
-        Ok(least
+        Ok(minimum
             .max(stats.get("total_cores"))
             .saturating_sub(stats.get("tasks_waiting")))
     }
@@ -169,14 +169,14 @@ impl Manager {
             .get(name)
             .map(|category| category.counters.0.clone());
         let mut stats = Stats(counters.unwrap_or_default());
-        let own = || {
+        let category_tasks = || {
             self.tasks
                 .entries()
                 .iter()
                 .filter(|(_, entry)| entry.category == name)
         };
-        let running = self.find_running(own().map(|(_, entry)| entry))?;
-        for (id, entry) in own() {
+        let running = self.find_running(category_tasks().map(|(_, entry)| entry))?;
+        for (id, entry) in category_tasks() {
             let fields = match entry.stage {
                 Stage::Ended { .. } => "tasks_with_results",
                 Stage::Sent { .. } if running.contains(id) => "tasks_on_workers tasks_running",
@@ -188,7 +188,7 @@ impl Manager {
     }
 }
 
-/// The fields, in the order of the log.
+/// The space-separated field names, in the order of the statistics log's columns.
 pub(super) const FIELDS: &str = "workers_connected workers_init workers_idle workers_busy workers_able workers_joined workers_removed \
     workers_released workers_idled_out workers_fast_aborted workers_blocked workers_lost tasks_waiting \
     tasks_on_workers tasks_running tasks_with_results tasks_submitted tasks_dispatched tasks_done tasks_failed \
@@ -199,7 +199,7 @@ pub(super) const FIELDS: &str = "workers_connected workers_init workers_idle wor
     total_cores total_memory total_disk total_gpus committed_cores committed_memory committed_disk committed_gpus \
     max_cores max_memory max_disk max_gpus min_cores min_memory min_disk min_gpus manager_load";
 
-/// Older names, each with the present one.
+/// Pairs of legacy field name and current name.
 const ALIASES: [(&str, &str); 28] = [
     ("total_workers_connected", "workers_connected"),
     ("total_workers_joined", "workers_joined"),

@@ -1,4 +1,4 @@
-//! The state of single tasks, and lists of tasks, workers and categories.
+//! Work Queue's status queries: the state of a task, and listings of tasks, workers and categories.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,8 @@ use super::{Manager, StatsScope};
 use crate::queue::{CallError, QueueRequest};
 
 impl Manager {
-    /// Returns one of `WORK_QUEUE_TASK_*`. A task that was already collected is unknown.
+    /// Returns a task's `WORK_QUEUE_TASK_*` state. A task that `wait` has already returned is
+    /// `UNKNOWN`.
     pub fn task_state(&self, id: u64) -> Result<i32, CallError> {
         Ok(match self.tasks.entries().get(&id) {
             None => UNKNOWN,
@@ -23,7 +24,7 @@ impl Manager {
         })
     }
 
-    /// Returns a list about the `queue`, or its `tasks`, `workers` or `categories`.
+    /// Returns a JSON array for `request`, which is `queue`, `tasks`, `workers` or `categories`.
     pub fn status(&self, request: &str) -> Result<Value, CallError> {
         match request {
             "queue" | "manager" => {
@@ -36,11 +37,11 @@ impl Manager {
             "task" | "tasks" => self.task_rows(),
             "worker" | "workers" => Ok(self.worker_rows()?.into()),
             "category" | "categories" => {
-                let used = self
+                let used_categories = self
                     .categories
                     .iter()
                     .filter(|(_, category)| !category.counters.is_empty());
-                let rows = used.map(|(name, _)| {
+                let rows = used_categories.map(|(name, _)| {
                     let mut row = Value::from(self.stats(StatsScope::Category(name))?.fields());
                     row["category"] = json!(name);
                     Ok(row)
@@ -53,7 +54,7 @@ impl Manager {
         }
     }
 
-    /// Returns the number of workers and foremen by their cores.
+    /// Counts the workers and foremen, grouped by their number of cores.
     pub fn workers_by_cores(&self) -> Result<BTreeMap<u64, u64>, CallError> {
         let mut counts = BTreeMap::new();
         for cores in self
@@ -75,7 +76,7 @@ impl Manager {
             .count())
     }
 
-    /// Returns the ids of the tasks that a worker or foreman has.
+    /// Returns the ids of the tasks in `entries` that are leased to a worker or foreman.
     pub(super) fn find_running<'a>(
         &self,
         entries: impl IntoIterator<Item = &'a Entry>,
@@ -96,12 +97,12 @@ impl Manager {
 
     fn task_rows(&self) -> Result<Value, CallError> {
         let running = self.find_running(self.tasks.entries().values())?;
-        let open = self
+        let unfinished = self
             .tasks
             .entries()
             .iter()
             .filter(|(_, entry)| !matches!(entry.stage, Stage::Ended { .. }));
-        let rows = open.map(|(id, entry)| {
+        let rows = unfinished.map(|(id, entry)| {
             json!({
                 "taskid": id,
                 "state": if running.contains(id) { "RUNNING" } else { "WAITING" },

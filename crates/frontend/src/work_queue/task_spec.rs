@@ -17,7 +17,7 @@ use crate::queue::{
 /// The specification of a task.
 #[derive(Clone, Debug, Default)]
 pub struct TaskSpec {
-    /// A line for `/bin/sh`.
+    /// A command for `/bin/sh`.
     pub command: String,
     /// A label by which the application recognises the task.
     pub tag: Option<String>,
@@ -38,14 +38,14 @@ pub struct TaskSpec {
     pub end_ms: Option<u64>,
     /// The inputs and outputs. If several inputs have the same name, the last one is used.
     pub files: Vec<TaskFile>,
-    /// What runs instead of the command.
+    /// A function call to run instead of `command`.
     pub call: Option<ServerCall>,
 }
 
-/// A call of a server that stays in its slot.
+/// A function call to a server process that keeps running on the worker between tasks.
 #[derive(Clone, Debug)]
 pub struct ServerCall {
-    /// The command of the server.
+    /// The command that starts the server.
     pub server: Vec<String>,
     /// The call's arguments, and the files that it needs in addition to the task's files.
     pub task: NewTask,
@@ -54,17 +54,17 @@ pub struct ServerCall {
 /// An input or output.
 #[derive(Clone, Debug)]
 pub struct TaskFile {
-    /// The name in the sandbox.
+    /// The name in the sandbox, the directory in which the task runs.
     pub remote: String,
     pub spec: FileSpec,
 }
 
-/// The kinds of files.
+/// The source of an input, or the destination of an output.
 #[derive(Clone, Debug)]
 pub enum FileSpec {
-    /// A file or directory of this host.
+    /// A local file or directory.
     Input(PathBuf),
-    /// Bytes of a file, from the first to the last; without a last one, to its end.
+    /// An inclusive byte range of a file. `None` means up to the end.
     Piece(PathBuf, u64, Option<u64>),
     /// Bytes from memory.
     Buffer(Vec<u8>),
@@ -72,18 +72,20 @@ pub enum FileSpec {
     EmptyDirectory,
     /// A file that the worker downloads.
     Url(String),
-    /// A file that a command writes at the worker; `%%` is its name there.
+    /// A file that a shell command creates on the worker. `%%` in the command stands for the file's
+    /// name.
     Command(String),
-    /// An output with its path here, and its flags.
+    /// An output, with its local path and its `work_queue_file_flags_t` flags.
     Output(PathBuf, i32),
 }
 
 impl TaskSpec {
-    /// Returns the task for a queue, and the outputs that are copied while it runs.
+    /// Converts the specification to a queue task. Also returns the outputs to stream while it
+    /// runs.
     pub(super) fn translate(self) -> Result<(NewTask, Vec<(String, PathBuf)>), CallError> {
         let is_call = self.call.is_some();
         let mut task = self.call.map(|call| call.task).unwrap_or_default();
-        let (mut inputs, mut watched, mut steps) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let (mut inputs, mut watched, mut setup_steps) = (BTreeMap::new(), Vec::new(), Vec::new());
         for TaskFile { remote, spec } in self.files {
             let mut add_input = |source, kind| {
                 let name = remote.clone();
@@ -101,12 +103,12 @@ impl TaskSpec {
                     InputSource::Bytes(empty_directory()?.into()),
                     Some(InputKind::Archive),
                 ),
-                FileSpec::Url(url) => steps.push(format!(
+                FileSpec::Url(url) => setup_steps.push(format!(
                     "curl -sSfLo {} --url {}",
                     quote(&remote)?,
                     quote(&url)?
                 )),
-                FileSpec::Command(command) => steps.push(command.replace("%%", &quote(&remote)?)),
+                FileSpec::Command(command) => setup_steps.push(command.replace("%%", &quote(&remote)?)),
                 FileSpec::Output(path, flags) => {
                     let path = path::absolute(Path::new(".").join(path))?;
                     watched.extend((flags & WATCH != 0).then(|| (remote.clone(), path.clone())));
@@ -118,17 +120,17 @@ impl TaskSpec {
             }
         }
         task.inputs.extend(inputs.into_values());
-        if !steps.is_empty() {
-            let mark = NewOutput::required(UNMADE_MARK.to_owned(), PathBuf::new());
+        if !setup_steps.is_empty() {
+            let marker = NewOutput::required(UNMADE_MARK.to_owned(), PathBuf::new());
             task.outputs.push(NewOutput {
                 path: None,
                 need: OutputNeed::Optional,
                 when: ReturnWhen::Failure,
-                ..mark
+                ..marker
             });
         }
         if !is_call {
-            task.command = command_words(&self.command, &self.environment, &steps)?;
+            task.command = command_words(&self.command, &self.environment, &setup_steps)?;
         }
         Ok((task, watched))
     }
@@ -155,21 +157,22 @@ pub fn remote_name(local: &str, remote: Option<&str>) -> Result<String, CallErro
     Ok(name.to_owned())
 }
 
-/// Returns the words that remove variables, run the `steps` that write inputs, and then the command.
+/// Builds the command line that unsets variables, runs the `setup_steps` that create inputs, and then
+/// runs `command`.
 fn command_words(
     command: &str,
     environment: &BTreeMap<String, Option<String>>,
-    steps: &[String],
+    setup_steps: &[String],
 ) -> Result<Vec<String>, CallError> {
-    let mut before = String::new();
+    let mut preamble = String::new();
     for (name, _) in environment.iter().filter(|(_, value)| value.is_none()) {
-        before += &format!("unset {}\n", quote(name)?);
+        preamble += &format!("unset {}\n", quote(name)?);
     }
-    for step in steps {
-        before += &format!("{step} || {{ : > {UNMADE_MARK}; exit 1; }}\n");
+    for step in setup_steps {
+        preamble += &format!("{step} || {{ : > {UNMADE_MARK}; exit 1; }}\n");
     }
-    let plain = plain_words(command).filter(|_| before.is_empty());
-    Ok(plain.unwrap_or_else(|| shell_words(format!("exec 2>&1\n{before}{command}"))))
+    let direct_arguments = plain_words(command).filter(|_| preamble.is_empty());
+    Ok(direct_arguments.unwrap_or_else(|| shell_words(format!("exec 2>&1\n{preamble}{command}"))))
 }
 
 fn quote(word: &str) -> Result<String, CallError> {
@@ -198,7 +201,7 @@ fn read_piece(path: &Path, first: u64, last: Option<u64>) -> io::Result<Vec<u8>>
     Ok(bytes)
 }
 
-/// Returns an archive with nothing but its directory.
+/// Returns a tar archive that contains only an empty root directory.
 fn empty_directory() -> io::Result<Vec<u8>> {
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(tar::EntryType::Directory);
@@ -209,9 +212,9 @@ fn empty_directory() -> io::Result<Vec<u8>> {
     archive.into_inner()
 }
 
-/// The bytes of what Work Queue calls a megabyte.
+/// Bytes per Work Queue "megabyte".
 pub(super) const MIB: f64 = 1_048_576.0;
-/// The file that a task writes if the command for one of its inputs has failed.
+/// The marker file that a task writes if the command that creates one of its inputs fails.
 pub(super) const UNMADE_MARK: &str = ".muster-input-missing";
 // The values of `work_queue_file_flags_t` that have an effect.
 const WATCH: i32 = 16;

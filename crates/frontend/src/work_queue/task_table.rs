@@ -1,4 +1,4 @@
-//! The tasks that the application has not collected yet, with an index for each kind of lookup.
+//! The Work Queue tasks that `wait` has not returned yet, with an index for each kind of lookup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +9,9 @@ use super::{Amounts, TaskReport};
 pub(super) struct TaskTable {
     entries: BTreeMap<u64, Entry>,
     by_tag: BTreeSet<(String, u64)>,
-    /// Tasks that have not ended, by their end times.
+    /// The deadline and id of each unfinished task that has a deadline.
     by_end_time: BTreeSet<(u64, u64)>,
-    /// Reports by their place in the order of arrival.
+    /// The reports of finished tasks, keyed by their sequence number in the order of completion.
     reports: BTreeMap<u64, TaskReport>,
     places_by_tag: BTreeSet<(String, u64)>,
     last_place: u64,
@@ -29,12 +29,12 @@ pub(super) struct Entry {
     pub stage: Stage,
 }
 
-/// Where a task is.
+/// The stage of a task's life cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     /// Held in this process until the task's category is below its concurrency limit.
     Held,
-    /// At the master, under this number of the connection.
+    /// At the master, with this number in the underlying queue.
     Sent { number: u64 },
     /// Ended, with a report that the application has not collected.
     Ended { place: u64 },
@@ -58,20 +58,20 @@ impl TaskTable {
             .and_modify(|entry| entry.stage = Stage::Sent { number });
     }
 
-    /// Keeps the report of a task for the application.
+    /// Marks a task as ended, and stores its report until the application collects it.
     pub fn mark_ended(&mut self, id: u64, report: TaskReport) {
         let Some(entry) = self.entries.get_mut(&id) else {
             return;
         };
         self.last_place += 1;
-        let place = self.last_place;
-        entry.stage = Stage::Ended { place };
+        let sequence = self.last_place;
+        entry.stage = Stage::Ended { place: sequence };
         self.by_end_time.remove(&(entry.end_ms.unwrap_or(0), id));
         self.places_by_tag
-            .extend(entry.tag.clone().map(|tag| (tag, place)));
+            .extend(entry.tag.clone().map(|tag| (tag, sequence)));
         let allocated = entry.allocated.clone();
         self.reports.insert(
-            place,
+            sequence,
             TaskReport {
                 id,
                 allocated,
@@ -86,11 +86,11 @@ impl TaskTable {
         let tag = entry.tag.clone().unwrap_or_default();
         self.by_tag.remove(&(tag.clone(), id));
         self.by_end_time.remove(&(entry.end_ms.unwrap_or(0), id));
-        let Stage::Ended { place } = entry.stage else {
+        let Stage::Ended { place: sequence } = entry.stage else {
             return Some((entry, None));
         };
-        self.places_by_tag.remove(&(tag, place));
-        Some((entry, self.reports.remove(&place)))
+        self.places_by_tag.remove(&(tag, sequence));
+        Some((entry, self.reports.remove(&sequence)))
     }
 
     /// Returns the oldest task, optionally limited to a tag.
@@ -110,7 +110,7 @@ impl TaskTable {
         report.map(|report| report.id)
     }
 
-    /// A task whose end time has passed.
+    /// Returns a task whose deadline has passed, if any.
     pub fn first_expired(&self, now_ms: u64) -> Option<u64> {
         let (end_ms, id) = self.by_end_time.first()?;
         (*end_ms <= now_ms).then_some(*id)
@@ -127,6 +127,6 @@ impl TaskTable {
 }
 
 fn first_of(index: &BTreeSet<(String, u64)>, tag: &str) -> Option<u64> {
-    let (found, number) = index.range((tag.to_owned(), 0)..).next()?;
-    (found == tag).then_some(*number)
+    let (first_tag, number) = index.range((tag.to_owned(), 0)..).next()?;
+    (first_tag == tag).then_some(*number)
 }

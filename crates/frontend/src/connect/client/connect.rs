@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::master_address::MasterAddress;
 use super::{ClientError, ClientOptions};
 
-/// A control connection after its `Hello`.
+/// A control connection that has completed the `Hello` exchange.
 pub(super) struct Connection {
     pub address: SocketAddr,
     pub link: Link,
@@ -28,19 +28,21 @@ pub(super) struct Connection {
 pub(super) enum FirstTry {
     /// Dial the known address.
     Known,
-    /// Look for a successor first, because the master still answers but may have been replaced.
+    /// Look for the master at a new address first, because the old master still answers but may
+    /// have been replaced by its standby.
     Successor,
     /// Use a link that is already open.
     Link(SocketAddr, Link),
 }
 
-/// Dials until a connection is established or the reconnect timeout has passed.
+/// Connects to the master, racing its known address against a search for a new address. Gives up
+/// after the reconnect timeout.
 pub(super) async fn connect(
     options: &ClientOptions,
     master: &MasterAddress,
-    first: FirstTry,
+    first_attempt: FirstTry,
 ) -> Result<Connection, ClientError> {
-    let (known_delay, moved_delay) = match first {
+    let (known_delay, moved_delay) = match first_attempt {
         FirstTry::Link(address, link) => match greet(address, link).await? {
             Ok(connection) => return Ok(connection),
             Err(_) => (Duration::ZERO, LOOK_UP_DELAY),
@@ -48,13 +50,13 @@ pub(super) async fn connect(
         FirstTry::Successor if master.can_move() => (SUCCESSOR_DELAY, Duration::ZERO),
         FirstTry::Known | FirstTry::Successor => (Duration::ZERO, LOOK_UP_DELAY),
     };
-    let known = async {
+    let dial_known = async {
         if !known_delay.is_zero() {
             sleep(known_delay).await;
         }
         connect_to_known(options, master).await
     };
-    let moved = async {
+    let dial_new_address = async {
         let mut delay = moved_delay;
         loop {
             let (address, link) = master.dial_moved(delay).await;
@@ -65,8 +67,8 @@ pub(super) async fn connect(
         }
     };
     tokio::select! {
-        connected = known => connected,
-        connected = moved, if master.can_move() => connected,
+        connected = dial_known => connected,
+        connected = dial_new_address, if master.can_move() => connected,
     }
 }
 
@@ -200,5 +202,6 @@ pub(super) fn check_dial_error(
 
 /// How long to wait for the master at its known address before looking for it elsewhere.
 const LOOK_UP_DELAY: Duration = Duration::from_millis(500);
-/// How long to wait for the catalog and a successor before dialling the known address.
+/// Head start for finding a replacement master through the catalog, before the known address is
+/// dialled.
 const SUCCESSOR_DELAY: Duration = Duration::from_secs(1);

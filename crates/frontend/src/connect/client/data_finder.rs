@@ -1,4 +1,7 @@
-//! Looks up files in site storage for the threads that prepare tasks.
+//! Looks up files in site storage, and checks that it is writable.
+//!
+//! Site storage is a directory that a site's foreman makes available to tasks. The master forwards
+//! each request to that foreman.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
@@ -14,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::ClientError;
 use super::session::{ReplySender, SessionRequest};
 
-/// Looks up files in site storage.
+/// A blocking handle for site storage lookups, used by the threads that prepare tasks.
 #[derive(Clone, Debug)]
 pub struct DataFinder {
     pub(super) requests: mpsc::Sender<SessionRequest>,
@@ -22,14 +25,13 @@ pub struct DataFinder {
 }
 
 impl DataFinder {
-    /// Returns a file of a site, or the archive of a directory there.
+    /// Looks up a task input in site storage. A directory is returned as an archive.
     pub(crate) fn find_input(&self, place: &DataPlace) -> io::Result<(FileRef, InputKind)> {
         find_site_input(place, |place| self.ask(&place.site, place.path.as_str()))?
             .map_err(io::Error::other)
     }
 
-    /// Returns a reference to a file in a directory that the foreman of a site offers. Blocks until
-    /// the site has read it.
+    /// Looks up a file in a site's storage. Blocks until the site has read the file.
     ///
     /// # Errors
     /// Fails if the site does not have the file, or the master cannot be reached.
@@ -42,50 +44,51 @@ impl DataFinder {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         let path = RelPath::new(path).map_err(io::Error::other)?;
-        let ask = RandomState::new().hash_one(site);
+        let request_id = RandomState::new().hash_one(site);
         let frame = Frame::from(FindData {
-            ask,
+            ask: request_id,
             master: None,
             site: site.to_owned(),
             path,
             person: None,
         });
         let (sender, receiver) = oneshot::channel();
-        let lost = || io::Error::other("the connection to the master is lost");
-        let request = SessionRequest::Frame(frame, ReplySender::Data(ask, sender));
-        self.requests.blocking_send(request).map_err(|_| lost())?;
-        receiver.blocking_recv().map_err(|_| lost())
+        let connection_lost = || io::Error::other("the connection to the master is lost");
+        let request = SessionRequest::Frame(frame, ReplySender::Data(request_id, sender));
+        self.requests.blocking_send(request).map_err(|_| connection_lost())?;
+        receiver.blocking_recv().map_err(|_| connection_lost())
     }
 }
 
-/// Asks for a file, and for the archive of a directory if there is no such file.
+/// Looks up `place` as a file. If there is no such file, looks it up as a directory, which the site
+/// returns as an archive.
 pub(crate) fn find_site_input<E>(
     place: &DataPlace,
-    ask: impl Fn(DataPlace) -> Result<Result<FileRef, DataUnavailable>, E>,
+    look_up: impl Fn(DataPlace) -> Result<Result<FileRef, DataUnavailable>, E>,
 ) -> Result<Result<(FileRef, InputKind), DataUnavailable>, E> {
-    Ok(match (ask(place.clone())?, place.all_below()) {
-        (Err(DataUnavailable::NoFile), Some(all)) => {
-            ask(all)?.map(|file| (file, InputKind::Archive))
+    Ok(match (look_up(place.clone())?, place.all_below()) {
+        (Err(DataUnavailable::NoFile), Some(directory)) => {
+            look_up(directory)?.map(|file| (file, InputKind::Archive))
         }
         (found, _) => found.map(|file| (file, InputKind::Data)),
     })
 }
 
 impl super::Client {
-    /// Does what [`DataFinder::find`] does, without blocking.
+    /// The async version of [`DataFinder::find`].
     pub(crate) async fn find_data(
         &self,
         place: DataPlace,
     ) -> Result<Result<FileRef, DataUnavailable>, ClientError> {
-        let (ask, DataPlace { site, path }) = (RandomState::new().hash_one(0), place);
+        let (request_id, DataPlace { site, path }) = (RandomState::new().hash_one(0), place);
         let frame = FindData {
-            ask,
+            ask: request_id,
             master: None,
             site,
             path,
             person: None,
         };
-        self.request(frame.into(), |reply| ReplySender::Data(ask, reply))
+        self.request(frame.into(), |reply| ReplySender::Data(request_id, reply))
             .await
     }
 
@@ -100,19 +103,19 @@ impl super::Client {
                 self.writable.lock().await,
                 format!("{}:{}", place.site, place.storage()),
             );
-            // With an older master, the submit itself fails later.
+            // Skip the check for an older master, where the submit itself fails later.
             if writable.contains(&storage) || self.identity.version() < TENTH_VERSION {
                 continue;
             }
-            if let Err(why) = self.check_storage(place, StorageCheck::Access).await? {
-                return Err(ClientError::NotWritable { storage, why });
+            if let Err(failure) = self.check_storage(place, StorageCheck::Access).await? {
+                return Err(ClientError::NotWritable { storage, why: failure });
             }
             writable.insert(storage);
         }
         Ok(())
     }
 
-    /// Asks a site about a place in its storage, and returns its answer.
+    /// Asks a site to perform `check` on a path in its storage, and returns the site's answer.
     ///
     /// # Errors
     /// Fails if the connection to the master is lost.
@@ -124,16 +127,16 @@ impl super::Client {
         if self.identity.version() < TENTH_VERSION {
             return Ok(Err(WriteFailure::NotWritable));
         }
-        let ask = RandomState::new().hash_one(0);
+        let request_id = RandomState::new().hash_one(0);
         let frame = WriteData {
-            ask,
+            ask: request_id,
             master: MasterId(0),
             person: None,
             place: place.clone(),
             write: None,
             check: Some(check),
         };
-        let answer = self.request(frame.into(), |reply| ReplySender::Writable(ask, reply));
+        let answer = self.request(frame.into(), |reply| ReplySender::Writable(request_id, reply));
         Ok(answer.await?.result.map(drop))
     }
 }

@@ -1,4 +1,4 @@
-//! The errors of a client.
+//! `ClientError`, with its diagnostic codes and exit codes.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,10 +15,10 @@ use super::task_limits::ExceededLimit;
 /// The reason why a request to a master failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ClientError {
-    /// A site would not write the outputs of `--output-to`.
+    /// A site refuses writes to the storage given with `--output-to`.
     #[error("outputs cannot be written to {storage}: {why}")]
     NotWritable {
-        /// The site and the name of its storage.
+        /// The storage, as `SITE:NAME`.
         storage: String,
         why: muster_proto::wire::WriteFailure,
     },
@@ -35,7 +35,7 @@ pub enum ClientError {
         address: SocketAddr,
         reason: CloseReason,
     },
-    /// The master of another project answers at the address.
+    /// The master at the address serves a different project.
     #[error(
         "the master of project {found} answers at {address}, not that of {project}; check the \
          address"
@@ -44,15 +44,16 @@ pub enum ClientError {
         address: SocketAddr,
         /// The requested project.
         project: String,
-        /// The project of the master that answers.
+        /// The project that the master actually serves.
         found: String,
     },
-    /// A certificate is not valid by the clock of this host or of the master.
+    /// A certificate has expired or is not yet valid, according to this host's clock or the
+    /// master's.
     #[error(
         "the clock of this host or of the master at {address} is wrong, or a certificate has expired: compare `date` on both"
     )]
     NotValidToday { address: SocketAddr },
-    /// The user's role does not allow this.
+    /// The user's role does not allow the request.
     #[error(
         "you have joined as {0}, and that role does not allow this request: ask the owner of the \
          federation for an invitation with another role"
@@ -61,7 +62,7 @@ pub enum ClientError {
     /// Master and client share no version of the protocol.
     #[error("the master at {address} has an incompatible release: upgrade the older side")]
     Version { address: SocketAddr },
-    /// The master's release cannot run the tasks correctly.
+    /// The master is too old to support features that the tasks need.
     #[error(
         "the master at {address} runs an earlier release, which cannot run tasks with {missing}: upgrade it"
     )]
@@ -73,13 +74,14 @@ pub enum ClientError {
     /// The master refused the tasks.
     #[error("the master refused the tasks: {0}")]
     SubmitRefused(SubmitRefusal),
-    /// The master does not have a task that it had before.
+    /// The master no longer knows a task that it accepted earlier.
     #[error("task {} is lost: the master was restored from an older copy, or its project was created again", task.0)]
     TasksLost {
         /// The last of the lost tasks.
         task: TaskId,
     },
-    /// Another command has taken the outcome of a task, so it will not come.
+    /// Another command has already collected the task's outcome, so this client will never receive
+    /// it.
     #[error("another command, such as `muster wait`, has taken the result of task {}", task.0)]
     ResultTaken { task: TaskId },
     /// A task exceeds a limit of the protocol.
@@ -91,7 +93,8 @@ pub enum ClientError {
         path: PathBuf,
         source: Arc<std::io::Error>,
     },
-    /// A file changed after it was hashed (X4).
+    /// An input changed after it was hashed. The upload fails so that a task never sees a mixture
+    /// of two versions (guarantee X4).
     #[error("{} changed during the upload; submit again when nothing writes to the file", path.display())]
     InputChanged { path: PathBuf },
     /// The master cannot store an input.

@@ -1,4 +1,6 @@
-//! The bulk connection of a client: sends files to a master and downloads files from it.
+//! Uploads files to a master and downloads files from it, with retries.
+//!
+//! Transfers use the bulk connection, which is separate from the control connection for requests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,7 +33,7 @@ use super::write_files::{ResultFile, path_of};
 use super::{ClientError, ClientOptions};
 use crate::receive::result_places::{ResultPlaces, UnplacedResult};
 
-/// A client's bulk connection. It is opened with the first transfer, and again after it was lost.
+/// A client's bulk connection, opened on the first transfer and reopened when it breaks.
 #[derive(Debug)]
 pub(super) struct FileTransfers {
     pub options: ClientOptions,
@@ -76,7 +78,8 @@ impl FileTransfers {
             self.send(&files).await
         {
             for file in files.chunks(1) {
-                // If a file is gone, its tasks fail later with a missing input.
+                // Send the files one by one, so that a missing or changed file does not block the
+                // rest. Its tasks fail later with a missing input.
                 self.send(file).await.ok();
             }
         }
@@ -94,7 +97,8 @@ impl FileTransfers {
         }
     }
 
-    /// Notes that an acknowledged submit has named these files.
+    /// Records that an acknowledged submit refers to these files, so they need no upload after a
+    /// failover.
     pub(super) fn mark_submitted(&self, digests: &[Digest]) {
         let mut unsubmitted = self.lock_unsubmitted();
         digests
@@ -110,17 +114,17 @@ impl FileTransfers {
 
     async fn send(&self, files: &[(Digest, PathBuf)]) -> Result<(), ClientError> {
         for files in files.chunks(DIGESTS_PER_REQUEST_MAX) {
-            let mut tries = TRIES_MAX;
+            let mut tries_left = TRIES_MAX;
             loop {
                 // Each try asks again which files are missing, and so continues where the last one failed.
                 let (link, local_store) = self.connect().await?;
                 let resumed_at = self.uploads.resumed_at.load(Ordering::Relaxed);
                 match send_missing(&link, local_store, files, &self.uploads).await {
                     Ok(()) => break,
-                    Err(failure) => tries = count_failure(failure, tries).await?,
+                    Err(failure) => tries_left = count_failure(failure, tries_left).await?,
                 }
                 if self.uploads.resumed_at.load(Ordering::Relaxed) != resumed_at {
-                    tries = TRIES_MAX;
+                    tries_left = TRIES_MAX;
                 }
             }
         }
@@ -135,17 +139,18 @@ impl FileTransfers {
         let is_large = |(file, _): &&(FileRef, SourceUrl)| file.bytes >= PEER_FETCH_BYTES_MIN;
         for (file, url) in sources.iter().filter(is_large) {
             let request = BulkRequest::PutSourceUrl(file.digest, url.clone());
-            let mut tries = TRIES_MAX;
+            let mut tries_left = TRIES_MAX;
             loop {
                 let (link, _) = self.connect().await?;
-                let sent = async {
+                let exchange = async {
                     let (_sending, mut answer) = send_request(&link, &request).await?;
                     stream::read_exact(&mut answer, &mut [0]).await
                 };
-                match sent.await {
-                    // The URL is a hint. An older master refuses the request.
+                match exchange.await {
+                    // Older masters refuse this request. Ignore the refusal, because the URL is
+                    // only a hint.
                     Ok(()) | Err(TransferError::Refused(_)) => break,
-                    Err(stop) => tries = count_failure(stop.into(), tries).await?,
+                    Err(error) => tries_left = count_failure(error.into(), tries_left).await?,
                 }
             }
         }
@@ -167,7 +172,7 @@ impl FileTransfers {
         files: &[ResultFile],
         durability: Durability,
     ) -> Result<(), ClientError> {
-        let unplaced = |file: &ResultFile, error: Option<String>| {
+        let record_failure = |file: &ResultFile, error: Option<String>| {
             let result = UnplacedResult {
                 task: file.task,
                 path: root.join(path_of(&file.target.name)),
@@ -183,7 +188,7 @@ impl FileTransfers {
             Err(ClientError::File { source, .. }) => {
                 files
                     .iter()
-                    .for_each(|file| unplaced(file, Some(source.to_string())));
+                    .for_each(|file| record_failure(file, Some(source.to_string())));
                 return Ok(());
             }
             Err(error) => return Err(error),
@@ -191,10 +196,10 @@ impl FileTransfers {
         while let Err(error) = self.receive(&mut download).await {
             match (error, download.skip()) {
                 (ClientError::File { source, .. }, Some(file)) => {
-                    unplaced(file, Some(source.to_string()));
+                    record_failure(file, Some(source.to_string()));
                 }
-                // A file that was truncated at the master has the wrong length, which is a protocol
-                // error.
+                // Treat a protocol error as a damaged file too: a file that was truncated at the
+                // master arrives with the wrong length.
                 (
                     ClientError::ContentMissing { .. }
                     | ClientError::Transfer(
@@ -202,9 +207,9 @@ impl FileTransfers {
                         | TransferError::Refused(RefusalReason::WrongContents),
                     ),
                     Some(file),
-                ) => unplaced(file, None),
+                ) => record_failure(file, None),
                 (error @ ClientError::Transfer(_), Some(file)) if !places.is_for_command() => {
-                    unplaced(file, Some(error.to_string()))
+                    record_failure(file, Some(error.to_string()))
                 }
                 (error, _) => return Err(error),
             }
@@ -214,24 +219,23 @@ impl FileTransfers {
 
     /// Receives the remaining files of a download, up to the first that cannot be written.
     async fn receive(&self, download: &mut Download<'_>) -> Result<(), ClientError> {
-        let mut tries = TRIES_MAX;
+        let mut tries_left = TRIES_MAX;
         while download.remaining() > 0 {
             if download.take_direct().await? {
                 continue;
             }
-            let before = (download.remaining(), download.resume_offset());
+            let progress_before = (download.remaining(), download.resume_offset());
             let (link, local_store) = self.connect().await?;
             if let Err(failure) = download.receive_some(&link, local_store).await {
-                tries = count_failure(failure, tries).await?;
+                tries_left = count_failure(failure, tries_left).await?;
             }
-            if (download.remaining(), download.resume_offset()) != before {
-                tries = TRIES_MAX;
+            if (download.remaining(), download.resume_offset()) != progress_before {
+                tries_left = TRIES_MAX;
             }
         }
         Ok(())
     }
 
-    /// Closes the connection.
     pub(super) async fn close(&self) {
         if let Some((link, _)) = self.connection.lock().await.take() {
             link.finish(CloseCode::Done).await;
@@ -295,13 +299,13 @@ pub(super) enum TransferFailure {
 }
 
 impl From<TransferError> for TransferFailure {
-    fn from(stop: TransferError) -> TransferFailure {
-        match stop {
+    fn from(error: TransferError) -> TransferFailure {
+        match error {
             TransferError::BUSY | TransferError::Stalled | TransferError::ConnectionLost => {
-                TransferFailure::Connection(stop)
+                TransferFailure::Connection(error)
             }
             TransferError::Refused(_) | TransferError::Protocol => {
-                TransferFailure::Permanent(stop.into())
+                TransferFailure::Permanent(error.into())
             }
         }
     }
@@ -317,17 +321,17 @@ impl From<ClientError> for TransferFailure {
 ///
 /// # Errors
 /// Returns the failure if it is permanent or no retry is left.
-async fn count_failure(failure: TransferFailure, tries: u32) -> Result<u32, ClientError> {
-    // The master waits for its disk, so this try does not count.
+async fn count_failure(failure: TransferFailure, tries_left: u32) -> Result<u32, ClientError> {
+    // The master is only waiting for its disk, so retry without using up a try.
     if matches!(failure, TransferFailure::Connection(TransferError::BUSY)) {
         sleep(muster_transfer::fetch::BUSY_PAUSE).await;
-        return Ok(tries);
+        return Ok(tries_left);
     }
     match failure {
-        TransferFailure::Connection(stop) if tries > 1 => {
+        TransferFailure::Connection(stop) if tries_left > 1 => {
             tracing::debug!(why = %stop, "a transfer was interrupted; trying again");
-            sleep(FIRST_PAUSE * (1 << (TRIES_MAX - tries))).await;
-            Ok(tries - 1)
+            sleep(FIRST_PAUSE * (1 << (TRIES_MAX - tries_left))).await;
+            Ok(tries_left - 1)
         }
         TransferFailure::Connection(stop) => Err(stop.into()),
         TransferFailure::Permanent(error) => Err(error),
@@ -343,8 +347,9 @@ pub(super) fn file_error(path: &Path) -> impl FnOnce(io::Error) -> ClientError {
     }
 }
 
-/// Tries of one transfer on connections that open but fail. Connections that do not open are limited by the reconnect
-/// timeout.
+/// Maximum number of tries for a transfer whose connection opens but then fails. Failures to
+/// connect are limited by the reconnect timeout instead.
 const TRIES_MAX: u32 = 12;
-/// The pause before the second try. All pauses together outlast the take-over by a standby.
+/// The delay before the first retry. It doubles each time, so that the total exceeds the time that
+/// a standby needs to take over.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);

@@ -1,7 +1,9 @@
-//! Checks that task numbers keep their meaning when a client connects again (M11).
+//! Checks after a reconnect that task numbers still refer to the same tasks (guarantee M11).
 //!
-//! The master at the address may have been restored from an older copy, or its project may have
-//! been created again. It is enough to check the greatest number that the client relies on.
+//! The master may have been restored from a backup, or its project may have been recreated. Each
+//! start of a master is an incarnation with a unique id, and a `Numbering` records which
+//! incarnation issued each task number. It is enough to check the highest number that the client
+//! has used.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -18,35 +20,35 @@ pub(super) struct IdentityCheck(Arc<Mutex<Relied>>);
 
 #[derive(Debug, Default)]
 struct Relied {
-    /// The master's numbers; none before its first reply.
+    /// The master's numbering, or `None` before its first reply.
     numbering: Option<Numbering>,
-    /// The greatest number that the client has used. It may name no task.
+    /// The highest task number that the client has used. A task with this number need not exist.
     used: TaskId,
     version: u16,
-    /// The epoch of the master, if it is of wire version 8 or earlier.
+    /// The master's epoch. Set only for wire version 8 or earlier, which has no incarnations.
     earlier_release_epoch: Option<u32>,
 }
 
 impl IdentityCheck {
     /// Records the task numbers that a request refers to. Open-ended ranges are ignored.
     pub fn note_named(&self, ranges: &[TaskRange]) {
-        let named = ranges.iter().map(|(_, last)| *last);
-        let mut relied = self.lock();
-        relied.used = named
+        let range_ends = ranges.iter().map(|(_, last)| *last);
+        let mut state = self.lock();
+        state.used = range_ends
             .filter(|last| last.0 < TASK_NUMBER_MAX)
-            .fold(relied.used, TaskId::max);
+            .fold(state.used, TaskId::max);
     }
 
-    /// Notes a task that the master has accepted or ended.
+    /// Records a task number that the master has reported in a submit reply or an outcome.
     pub fn note_issued(&self, task: TaskId) {
-        let mut relied = self.lock();
-        relied.used = relied.used.max(task);
-        if let Some(numbering) = &mut relied.numbering {
+        let mut state = self.lock();
+        state.used = state.used.max(task);
+        if let Some(numbering) = &mut state.numbering {
             numbering.issue_up_to(task, Epoch(0));
         }
     }
 
-    /// Whether requests must wait until the master of a new connection has passed the check.
+    /// Returns whether a new connection must pass the check before requests are sent.
     pub fn is_needed(&self) -> bool {
         self.lock().used > TaskId(0)
     }
@@ -56,7 +58,7 @@ impl IdentityCheck {
         self.lock().numbering.as_ref().map(read)
     }
 
-    /// Notes the wire version of a new connection.
+    /// Records the wire version of a new connection.
     pub fn set_version(&self, version: u16) {
         self.lock().version = version;
     }
@@ -69,28 +71,30 @@ impl IdentityCheck {
     /// Adopts the numbering that a master has sent. Fails if it lacks a task that the client relies
     /// on.
     pub fn accept(&self, new: &Numbering) -> Result<(), ClientError> {
-        let mut relied = self.lock();
-        relied.replace(new.clone())?;
-        relied.earlier_release_epoch = None;
+        let mut state = self.lock();
+        state.replace(new.clone())?;
+        state.earlier_release_epoch = None;
         Ok(())
     }
 
-    /// Like `accept`, but uses the first status from a master whose release has no incarnations.
+    /// Like `accept`, but for an older master without incarnations. Derives the numbering from its
+    /// first status reply.
     pub fn accept_earlier_release(&self, status: &StatusReply) -> Result<(), ClientError> {
-        let mut relied = self.lock();
-        // A take-over advances the epoch of the standby's copy, which may be several restarts
-        // behind. The new master then reuses the numbers of lost tasks.
-        let is_take_over = |known| status.epoch.abs_diff(known) >= TAKE_OVER_EPOCHS / 2;
-        if relied.earlier_release_epoch.is_some_and(is_take_over)
-            && let Some(TaskIdentity { task, .. }) = relied.last_identity()
+        let mut state = self.lock();
+        // Treat a take-over as a loss of tasks, because the new master reuses the numbers of lost
+        // tasks. A take-over shows as a jump in the epoch. Half the usual jump is enough, because
+        // the standby's copy may be several restarts behind.
+        let is_take_over = |known_epoch| status.epoch.abs_diff(known_epoch) >= TAKE_OVER_EPOCHS / 2;
+        if state.earlier_release_epoch.is_some_and(is_take_over)
+            && let Some(TaskIdentity { task, .. }) = state.last_identity()
         {
             return Err(ClientError::TasksLost { task });
         }
-        relied.replace(Numbering::consecutive(
+        state.replace(Numbering::consecutive(
             status.master,
             status.tasks.submitted,
         ))?;
-        relied.earlier_release_epoch = Some(status.epoch);
+        state.earlier_release_epoch = Some(status.epoch);
         Ok(())
     }
 
@@ -110,15 +114,16 @@ impl IdentityCheck {
 
 impl Relied {
     fn replace(&mut self, new: Numbering) -> Result<(), ClientError> {
-        // Masters of wire version 1 do not report an id.
-        let unrecorded = |last: TaskIdentity| match last.incarnation {
+        // Masters with wire version 1 report no id, so assume that their tasks belong to the new
+        // master.
+        let fill_in_incarnation = |last: TaskIdentity| match last.incarnation {
             Incarnation(0) => TaskIdentity {
                 incarnation: new.master.into(),
                 ..last
             },
             Incarnation(_) => last,
         };
-        let last = self.last_identity().map(unrecorded);
+        let last = self.last_identity().map(fill_in_incarnation);
         if let Some(TaskIdentity { task, .. }) = last.filter(|last| !new.contains(*last)) {
             return Err(ClientError::TasksLost { task });
         }
@@ -126,7 +131,7 @@ impl Relied {
         Ok(())
     }
 
-    /// Returns the last task that is relied on.
+    /// Returns the identity of the highest-numbered task that the client relies on.
     fn last_identity(&self) -> Option<TaskIdentity> {
         let numbering = self.numbering.as_ref()?;
         numbering.identify(numbering.last_up_to(self.used)?)
@@ -139,7 +144,8 @@ mod tests {
 
     use super::*;
 
-    /// A master with three tasks that has started as `incarnation` and issued numbers up to `last`.
+    /// Returns the numbering of a master that had three tasks, restarted as `incarnation`, and then
+    /// issued numbers up to `last`.
     fn started(incarnation: u64, last: u64) -> Numbering {
         let mut numbering = Numbering::consecutive(MasterId(1), 3);
         numbering.incarnation = Incarnation(incarnation);
@@ -184,13 +190,13 @@ mod tests {
 
     #[test]
     fn tasks_of_an_earlier_release_survive_its_restart_and_its_upgrade() {
-        for told_id in [0, 1] {
+        for reported_id in [0, 1] {
             let check = IdentityCheck::default();
             check
-                .accept_earlier_release(&status(told_id, 1, 0))
+                .accept_earlier_release(&status(reported_id, 1, 0))
                 .unwrap();
             check.note_issued(TaskId(3));
-            assert!(check.accept_earlier_release(&status(told_id, 2, 7)).is_ok());
+            assert!(check.accept_earlier_release(&status(reported_id, 2, 7)).is_ok());
             assert!(
                 check
                     .accept(&Numbering::consecutive(MasterId(1), 2))
@@ -205,8 +211,8 @@ mod tests {
         let check = IdentityCheck::default();
         check.accept_earlier_release(&status(1, 5, 0)).unwrap();
         check.note_issued(TaskId(3));
-        for later in [status(2, 1, 9), status(1, 6, 2), status(1, 1_002, 9)] {
-            assert!(check.accept_earlier_release(&later).is_err(), "{later:?}");
+        for new_status in [status(2, 1, 9), status(1, 6, 2), status(1, 1_002, 9)] {
+            assert!(check.accept_earlier_release(&new_status).is_err(), "{new_status:?}");
         }
     }
 }

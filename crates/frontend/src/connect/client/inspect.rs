@@ -30,14 +30,15 @@ impl Client {
         Ok(Some(*overview))
     }
 
-    /// Returns the workers at any depth, with this project's tasks, as one page.
+    /// Returns all workers, including those behind foremen, with the tasks of this project that
+    /// they run. Merges the master's pages into one.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn workers(&self) -> Result<Option<WorkerPage>, ClientError> {
-        let mut all = WorkerPage::default();
+        let mut merged_page = WorkerPage::default();
         loop {
-            let after = all.workers.last().map(|last| last.key.clone());
+            let after = merged_page.workers.last().map(|last| last.key.clone());
             let question = Question::Workers {
                 master: None,
                 after: after.clone(),
@@ -47,15 +48,15 @@ impl Client {
             };
             let has_more =
                 page.is_cut && page.workers.last().map(|last| &last.key) > after.as_ref();
-            all.workers.extend(page.workers);
-            all.tasks_at_sites.extend(page.tasks_at_sites);
+            merged_page.workers.extend(page.workers);
+            merged_page.tasks_at_sites.extend(page.tasks_at_sites);
             for note in page.notes {
-                if !all.notes.contains(&note) {
-                    all.notes.push(note);
+                if !merged_page.notes.contains(&note) {
+                    merged_page.notes.push(note);
                 }
             }
             if !has_more {
-                return Ok(Some(all));
+                return Ok(Some(merged_page));
             }
         }
     }
@@ -79,7 +80,7 @@ impl Client {
         self.list_tasks(first, last).await
     }
 
-    /// Returns the first tasks of a range that wait in one queue with `other`.
+    /// Returns the first page of the tasks in `range` that wait in the same queue as task `other`.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -91,7 +92,7 @@ impl Client {
         self.records(Question::TasksQueuedWith(range, other)).await
     }
 
-    /// Returns the size and the first task of the largest groups of equal failures.
+    /// Returns the most common failures, each as a task count and the first affected task.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -109,16 +110,16 @@ impl Client {
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn load_history(&self) -> Result<Option<Vec<LoadSample>>, ClientError> {
-        let mut all: Vec<LoadSample> = Vec::new();
+        let mut history: Vec<LoadSample> = Vec::new();
         loop {
-            let after_ms = all.last().map_or(0, |last| last.at_ms);
+            let after_ms = history.last().map_or(0, |last| last.at_ms);
             let Answer::History(samples) = self.inspect(Question::History(after_ms)).await? else {
                 return Ok(None);
             };
             if samples.last().is_none_or(|last| last.at_ms <= after_ms) {
-                return Ok(Some(all));
+                return Ok(Some(history));
             }
-            all.extend(samples);
+            history.extend(samples);
         }
     }
 
@@ -133,7 +134,8 @@ impl Client {
         Ok(Some(lines))
     }
 
-    /// Returns the ledger's sums for this project and its sites' batch jobs, from a time in milliseconds since 1970.
+    /// Returns the total resource usage of this project and of its sites' batch jobs since
+    /// `since_ms` (Unix time in milliseconds).
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -141,16 +143,16 @@ impl Client {
         &self,
         since_ms: u64,
     ) -> Result<Option<Vec<(UsageAccount, Usage)>>, ClientError> {
-        let mut all = Vec::new();
+        let mut totals = Vec::new();
         while self.supports_updates()
             && let Answer::Usage(page) = self
-                .inspect(Question::Usage(hour_of(since_ms), all.len() as u64))
+                .inspect(Question::Usage(hour_of(since_ms), totals.len() as u64))
                 .await?
         {
             if page.is_empty() {
-                return Ok(Some(all));
+                return Ok(Some(totals));
             }
-            all.extend(page);
+            totals.extend(page);
         }
         Ok(None)
     }
@@ -166,9 +168,9 @@ impl Client {
     }
 
     async fn inspect(&self, question: Question) -> Result<Answer, ClientError> {
-        let ask = self.reads.fetch_add(1, Ordering::Relaxed);
-        let frame = Inspect { ask, question }.into();
-        self.request(frame, |reply| ReplySender::Inspected(ask, reply))
+        let request_id = self.reads.fetch_add(1, Ordering::Relaxed);
+        let frame = Inspect { ask: request_id, question }.into();
+        self.request(frame, |reply| ReplySender::Inspected(request_id, reply))
             .await
     }
 }

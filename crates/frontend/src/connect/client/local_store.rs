@@ -63,12 +63,13 @@ impl LocalStore {
         }
     }
 
-    /// Copies `targets` below `root` up to the first that cannot be copied; returns how many.
+    /// Copies `targets` from the store to `root`, stopping at the first failure. Returns the number
+    /// of files copied.
     pub(super) async fn get(&self, root: &Arc<DownloadDir>, targets: &[ResultFile]) -> usize {
         let (store, root, targets) = (Arc::clone(&self.0), Arc::clone(root), targets.to_vec());
-        let placed = blocking(move || {
-            let mut placed = 0;
-            while let batch @ [_, ..] = next_batch(&targets[placed..]) {
+        let copied_count = blocking(move || {
+            let mut copied_count = 0;
+            while let batch @ [_, ..] = next_batch(&targets[copied_count..]) {
                 let groups = batch
                     .chunk_by(may_overlap)
                     .flat_map(|series| series.chunks(threads()));
@@ -85,14 +86,14 @@ impl LocalStore {
                     .iter()
                     .take_while(|result| result.is_ok())
                     .count();
-                placed += count;
+                copied_count += count;
                 if count < batch.len() {
                     break;
                 }
             }
-            Ok(placed)
+            Ok(copied_count)
         });
-        placed.await.unwrap_or(0)
+        copied_count.await.unwrap_or(0)
     }
 }
 
@@ -124,12 +125,12 @@ fn copy_to_store(
         sent_bytes.fetch_add(bytes, Ordering::Relaxed);
         return Ok(());
     }
-    // The free space does not yet reflect what other threads will write. Together, the copies could
-    // leave too little space for any sandbox.
-    let others = arriving_bytes.fetch_add(bytes, Ordering::Relaxed);
-    let copied = copy_if_admitted(store, digest, path, bytes, others, sent_bytes);
+    // Count the bytes that other threads are about to write, because the free space does not
+    // reflect them yet. Otherwise the copies together could leave no space for a task's sandbox.
+    let other_bytes = arriving_bytes.fetch_add(bytes, Ordering::Relaxed);
+    let result = copy_if_admitted(store, digest, path, bytes, other_bytes, sent_bytes);
     arriving_bytes.fetch_sub(bytes, Ordering::Relaxed);
-    copied
+    result
 }
 
 fn copy_if_admitted(
@@ -141,27 +142,29 @@ fn copy_if_admitted(
     sent_bytes: &AtomicU64,
 ) -> io::Result<()> {
     if !store.admits_input(bytes + other_bytes) {
-        // Caches on the master's disk evict files while the master waits for free space.
+        // Ask the caches on the same disk to evict files, because the master will wait for free
+        // space.
         for neighbour in store.neighbours() {
             std::fs::File::create_new(neighbour.join(CLEAN_REQUEST_FILE)).ok();
         }
         return Err(io::ErrorKind::StorageFull.into());
     }
-    let piece = bytes.min(READ_BYTES as u64);
+    let chunk_bytes = bytes.min(READ_BYTES as u64);
     let on_progress = || {
-        sent_bytes.fetch_add(piece, Ordering::Relaxed);
+        sent_bytes.fetch_add(chunk_bytes, Ordering::Relaxed);
     };
-    let copied = store.import_as(path, digest, &on_progress);
-    copied.map_err(io::Error::other)
+    let result = store.import_as(path, digest, &on_progress);
+    result.map_err(io::Error::other)
 }
 
-/// Whether two results are worth a thread each, and neither can be a directory of the other.
+/// Returns whether two results can be copied in parallel. Both must be large enough to justify a
+/// thread, and at the same depth, so that neither path is a parent of the other.
 fn may_overlap(first: &ResultFile, second: &ResultFile) -> bool {
     let depth = |file: &ResultFile| file.target.name.parts().count();
     first.bytes().min(second.bytes()) >= THREAD_BYTES_MIN && depth(first) == depth(second)
 }
 
-/// Copies each file to a temporary name, all at once.
+/// Copies the files in parallel, each to a temporary file.
 fn copy_group(
     store: &ContentStore,
     root: &DownloadDir,
@@ -205,9 +208,10 @@ fn copy_from_store(
 }
 
 const BUFFER_EXTENSION: &str = "muster-buffer";
-/// Files that are copied at once on a large host.
+/// Maximum number of files copied in parallel.
 const THREADS_MAX: usize = 4;
-/// The file size from which a copy takes much longer than starting a thread.
+/// Minimum file size for a parallel copy. At this size, copying takes much longer than starting a
+/// thread.
 const THREAD_BYTES_MIN: u64 = 512 << 10;
 
 #[cfg(test)]
@@ -247,9 +251,9 @@ mod tests {
         let root =
             Arc::new(DownloadDir::open(&out, &places, muster_store::Durability::Synced).unwrap());
 
-        let placed = LocalStore::new(store).get(&root, &results).await;
+        let copied_count = LocalStore::new(store).get(&root, &results).await;
 
-        assert_eq!((placed, fs::read_dir(&out).unwrap().count()), (2, 2));
+        assert_eq!((copied_count, fs::read_dir(&out).unwrap().count()), (2, 2));
         assert!(fs::read(out.join("out")).unwrap() == contents(1));
         assert!(fs::read(out.join("out.t2")).unwrap() == contents(2));
     }

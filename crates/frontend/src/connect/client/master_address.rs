@@ -22,14 +22,15 @@ pub enum Relocation {
     /// The client only tries the known address.
     #[default]
     None,
-    /// Among the user's masters on this host and on hosts that share its home directory.
+    /// The client searches the user's masters on this host and on hosts that share the home
+    /// directory.
     ThisHost,
-    /// In the catalog with these replicas.
+    /// The client queries the catalog at these replica addresses.
     Catalog(Vec<String>),
 }
 
 impl Relocation {
-    /// Returns the catalog if there is one, and else this host.
+    /// Returns `Catalog` with these replicas, or `ThisHost` if the list is empty.
     pub fn by(catalog: Vec<String>) -> Relocation {
         if catalog.is_empty() {
             Relocation::ThisHost
@@ -43,7 +44,7 @@ impl Relocation {
 #[derive(Debug)]
 pub(super) struct MasterAddress {
     relocation: Relocation,
-    /// Whether the user has named the project, and not an address.
+    /// Whether the user selected the master by project name rather than by address.
     is_named: bool,
     credentials: Arc<Credentials>,
     reconnect_timeout: Duration,
@@ -53,12 +54,13 @@ pub(super) struct MasterAddress {
 #[derive(Debug)]
 struct Known {
     address: SocketAddr,
-    /// The project, as it was given or as the first master has named it.
+    /// The project name, from the user or else from the first master that answered.
     project: Option<String>,
     has_standby: bool,
     /// Whether the catalog has had no leader at some time since the master last answered.
     has_seen_election: bool,
-    /// The id of the project. A master that was given by its address is followed only under that id.
+    /// The project's id. If the user gave an address, the client follows a move only to a master
+    /// with the same id.
     id: Option<MasterId>,
     /// Whether there is a control connection.
     is_connected: bool,
@@ -69,7 +71,7 @@ struct Known {
 
 impl MasterAddress {
     pub fn new(options: &ClientOptions) -> MasterAddress {
-        let known = Known {
+        let state = Known {
             address: options.address,
             project: options.project.clone(),
             has_standby: false,
@@ -84,7 +86,7 @@ impl MasterAddress {
             is_named: options.project.is_some(),
             credentials: Arc::clone(&options.credentials),
             reconnect_timeout: options.reconnect_timeout,
-            known: Mutex::new(known),
+            known: Mutex::new(state),
         }
     }
 
@@ -97,24 +99,24 @@ impl MasterAddress {
         self.relocation != Relocation::None
     }
 
-    /// Returns the time for which the master may be unreachable. Even a short command waits for an
-    /// election in the catalog, and then for a standby in sync.
+    /// Returns how long the master may be unreachable. A short reconnect timeout is extended to
+    /// cover a catalog election and a standby's take-over, when either is expected.
     pub fn patience(&self) -> Duration {
-        let known = self.lock();
-        let election = ELECTION_TIMEOUT * u32::from(known.has_seen_election);
-        let take_over = TAKE_OVER_TIMEOUT * u32::from(known.has_standby);
+        let state = self.lock();
+        let election = ELECTION_TIMEOUT * u32::from(state.has_seen_election);
+        let take_over = TAKE_OVER_TIMEOUT * u32::from(state.has_standby);
         self.reconnect_timeout.max(election + take_over)
     }
 
     /// Records the master that answered. If its address is new, closes the old bulk connection.
     pub fn set(&self, address: SocketAddr, project: &str) {
-        let mut known = self.lock();
-        known.project.get_or_insert_with(|| project.to_owned());
-        known.is_connected = true;
-        known.has_seen_election = false;
-        if std::mem::replace(&mut known.address, address) != address {
+        let mut state = self.lock();
+        state.project.get_or_insert_with(|| project.to_owned());
+        state.is_connected = true;
+        state.has_seen_election = false;
+        if std::mem::replace(&mut state.address, address) != address {
             self.credentials.add_parent(address);
-            known
+            state
                 .bulk_link
                 .take()
                 .inspect(|link| link.close(CloseCode::Done));
@@ -126,7 +128,7 @@ impl MasterAddress {
         self.lock().catalog = replicas;
     }
 
-    /// Notes that the control connection has ended.
+    /// Records that the control connection has closed.
     pub fn set_lost(&self) {
         self.lock().is_connected = false;
     }
@@ -140,14 +142,14 @@ impl MasterAddress {
         self.lock().id = Some(id);
     }
 
-    /// Notes a bulk connection. Returns false if the master has moved since it was dialled.
+    /// Records a new bulk connection. Returns false if the master has moved since it was dialled.
     pub fn set_bulk_link(&self, address: SocketAddr, link: &Link) -> bool {
-        let mut known = self.lock();
-        known.bulk_link = Some(link.clone());
-        known.address == address
+        let mut state = self.lock();
+        state.bulk_link = Some(link.clone());
+        state.address == address
     }
 
-    /// Looks for the master at other addresses until it answers at one. The first look comes after `delay`.
+    /// Waits for `delay`, then searches for the master at other addresses until it answers.
     pub async fn dial_moved(&self, delay: Duration) -> (SocketAddr, Link) {
         sleep(delay).await;
         loop {
@@ -198,28 +200,28 @@ impl MasterAddress {
 
     async fn look_up(&self, project: &str) -> Vec<SocketAddr> {
         let mut replicas = self.lock().catalog.clone();
-        let mut here = Vec::new();
+        let mut local_addresses = Vec::new();
         match &self.relocation {
             Relocation::None => return Vec::new(),
             Relocation::ThisHost if self.is_named => {
-                here.extend(find_on_this_host(project).into_iter().flatten());
+                local_addresses.extend(find_on_this_host(project).into_iter().flatten());
             }
             Relocation::ThisHost => {}
-            Relocation::Catalog(given) => {
-                replicas.retain(|replica| !given.contains(replica));
-                replicas.splice(..0, given.iter().cloned());
+            Relocation::Catalog(configured_replicas) => {
+                replicas.retain(|replica| !configured_replicas.contains(replica));
+                replicas.splice(..0, configured_replicas.iter().cloned());
             }
         }
         if replicas.is_empty() {
-            return here;
+            return local_addresses;
         }
         let client = catalog::CatalogClient::new(replicas, Arc::clone(&self.credentials));
-        let registered = find_project::find_project(&client, project, CATALOG_TIMEOUT).await;
-        self.lock().has_seen_election |= self.is_named && registered == Err(CatalogError::NoQuorum);
-        let mut found = Vec::new();
+        let lookup = find_project::find_project(&client, project, CATALOG_TIMEOUT).await;
+        self.lock().has_seen_election |= self.is_named && lookup == Err(CatalogError::NoQuorum);
+        let mut catalog_addresses = Vec::new();
         let id = find_project::find_id(&client, project, CATALOG_TIMEOUT).await;
         if self.is_named || id.is_some() && id == self.lock().id {
-            found = registered.unwrap_or_default();
+            catalog_addresses = lookup.unwrap_or_default();
             if let Some(id) = id
                 && let Ok(Some(primary)) =
                     find_project::find_primary(&client, id, CATALOG_TIMEOUT).await
@@ -228,8 +230,8 @@ impl MasterAddress {
             }
         }
         client.close().await;
-        found.retain(|address| !here.contains(address));
-        [here, found].concat()
+        catalog_addresses.retain(|address| !local_addresses.contains(address));
+        [local_addresses, catalog_addresses].concat()
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {

@@ -16,7 +16,7 @@ pub(super) struct OutcomeDigests(Mutex<Digests>);
 
 #[derive(Debug, Default)]
 struct Digests {
-    /// The digest of the outputs of the latest tasks that had any.
+    /// A digest of each recent task's outputs. Tasks without outputs are omitted.
     first: BTreeMap<TaskId, u64>,
     changed: TaskSet,
     /// All tasks whose outputs have ever changed, and the tasks that read the new outputs.
@@ -24,7 +24,8 @@ struct Digests {
 }
 
 impl OutcomeDigests {
-    /// Notes an outcome that has arrived.
+    /// Records a received outcome, and marks its task as changed if an earlier outcome had
+    /// different outputs.
     pub fn add(&self, outcome: &Outcome) {
         let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
             return;
@@ -34,17 +35,17 @@ impl OutcomeDigests {
         if outputs.is_empty() {
             return;
         }
-        let (digest, mut known) = (short_digest(&outputs), self.lock());
-        if known
+        let (digest, mut digests) = (short_digest(&outputs), self.lock());
+        if digests
             .first
             .insert(outcome.task, digest)
-            .is_some_and(|first| first != digest)
+            .is_some_and(|previous| previous != digest)
         {
-            known.changed.insert(outcome.task);
-            known.diverged.insert(outcome.task);
+            digests.changed.insert(outcome.task);
+            digests.diverged.insert(outcome.task);
         }
-        if known.first.len() > DIGESTS_MAX {
-            known.first.pop_first();
+        if digests.first.len() > DIGESTS_MAX {
+            digests.first.pop_first();
         }
     }
 
@@ -53,14 +54,14 @@ impl OutcomeDigests {
         std::mem::take(&mut self.lock().changed)
     }
 
-    /// Returns one of the `producers` of a task's inputs that has diverged from the received
-    /// outputs. If there is one, also marks `task` as diverged.
+    /// Returns the first of `producers` (the tasks that wrote `task`'s inputs) that has diverged.
+    /// If there is one, also marks `task` as diverged.
     pub fn find_diverged(&self, task: TaskId, producers: &[TaskId]) -> Option<TaskId> {
-        let mut known = self.lock();
+        let mut digests = self.lock();
         let producer = *producers
             .iter()
-            .find(|producer| known.diverged.contains(**producer))?;
-        known.diverged.insert(task);
+            .find(|producer| digests.diverged.contains(**producer))?;
+        digests.diverged.insert(task);
         Some(producer)
     }
 
@@ -69,7 +70,7 @@ impl OutcomeDigests {
     }
 }
 
-/// The most digests to keep, which take about 30 MB.
+/// Maximum number of digests to keep (about 30 MB).
 const DIGESTS_MAX: usize = 1_000_000;
 
 #[cfg(test)]
@@ -80,10 +81,10 @@ mod tests {
     fn divergence_propagates_to_indirect_readers() {
         let digests = OutcomeDigests::default();
         digests.lock().diverged.insert(TaskId(1));
-        for (task, producer, wanted) in [(3, 2, None), (4, 1, Some(1)), (5, 4, Some(4))] {
+        for (task, producer, expected) in [(3, 2, None), (4, 1, Some(1)), (5, 4, Some(4))] {
             assert_eq!(
                 digests.find_diverged(TaskId(task), &[TaskId(producer)]),
-                wanted.map(TaskId)
+                expected.map(TaskId)
             );
         }
     }

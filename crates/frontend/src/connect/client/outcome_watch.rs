@@ -1,4 +1,8 @@
-//! Waits for the outcomes of tasks. Every front end receives its results through this.
+//! Waits for task outcomes. All commands and libraries receive their results through
+//! `OutcomeWatch`.
+//!
+//! On a shared master, another command may collect an outcome first. The task is then reported as
+//! *taken*, so that the caller does not wait forever.
 
 use std::time::Duration;
 
@@ -11,7 +15,8 @@ use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 use super::{Client, ClientError, OutcomeStream, TaskRange};
 use crate::MasterUse;
 
-/// Waits for a set of tasks that may grow. Each task arrives once: with its outcome, or as taken.
+/// Waits for a growing set of tasks. Each task is reported once, either with its outcome or as
+/// taken.
 ///
 /// The caller downloads the files of outcomes, and then calls [`Client::mark_delivered`]. A client
 /// serves one watch at a time.
@@ -19,31 +24,33 @@ use crate::MasterUse;
 pub struct OutcomeWatch<'a> {
     client: &'a Client,
     master_use: MasterUse,
-    /// The tasks that have not arrived.
+    /// The tasks that have not been reported to the caller yet.
     awaited: TaskSet,
-    /// The awaited tasks that the master is watching: as many ranges as fit in a frame.
+    /// The part of `awaited` that the current subscription covers, limited to the ranges that fit
+    /// in one frame.
     watched: TaskSet,
     stream: Option<OutcomeStream>,
     /// Whether the subscription must be renewed.
     is_outdated: bool,
-    /// Whether no frame of an earlier subscription can be in the stream.
+    /// Whether the stream is known to contain no frames from an earlier subscription.
     is_stream_fresh: bool,
-    /// Outcomes that have overtaken the reply to their submit.
+    /// Outcomes that arrived before the reply to their submit.
     early: Vec<Outcome>,
     is_check_due: bool,
     check_timer: Interval,
 }
 
-/// Tasks that are no longer awaited.
+/// A batch of tasks for which the wait has ended.
 #[derive(Debug, Default)]
 pub struct WatchedOutcomes {
     pub outcomes: Vec<Outcome>,
-    /// Tasks whose outcomes never come, because another command has taken them or they are batch jobs.
+    /// Tasks whose outcomes will never arrive, because another command has collected them or they
+    /// are batch jobs.
     pub taken: TaskSet,
 }
 
 impl<'a> OutcomeWatch<'a> {
-    /// Begins a watch without tasks.
+    /// Creates an empty watch.
     pub fn new(client: &'a Client, master_use: MasterUse) -> OutcomeWatch<'a> {
         let mut check_timer = interval(CHECK_INTERVAL);
         check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -62,14 +69,14 @@ impl<'a> OutcomeWatch<'a> {
         }
     }
 
-    /// Begins a watch of these tasks at a master that others use too.
+    /// Creates a watch for `tasks` on a shared master.
     pub fn of(client: &'a Client, tasks: impl IntoIterator<Item = TaskRange>) -> OutcomeWatch<'a> {
         let mut watch = OutcomeWatch::new(client, MasterUse::Shared);
         watch.add(tasks);
         watch
     }
 
-    /// Waits for these tasks too. None of them may have arrived before.
+    /// Adds tasks to the watch. They must not have been reported already.
     pub fn add(&mut self, tasks: impl IntoIterator<Item = TaskRange>) {
         for range in tasks {
             self.awaited.insert_range(range);
@@ -77,18 +84,19 @@ impl<'a> OutcomeWatch<'a> {
         }
     }
 
-    /// Notes that outcomes have arrived which will not be marked as delivered, so that they do not
-    /// hold up others.
+    /// Renews the subscription on the next wait. Call this if received outcomes will not be marked
+    /// as delivered, so that they do not block later outcomes.
     pub fn leave_undelivered(&mut self) {
         self.is_outdated = true;
     }
 
-    /// Whether all tasks have arrived.
+    /// Returns whether all tasks have been reported.
     pub fn is_complete(&self) -> bool {
         self.awaited.is_empty()
     }
 
-    /// Waits until some tasks arrive; for ever if none is awaited. Cancel safe.
+    /// Waits until at least one task has an outcome or is taken. Never returns if the watch is
+    /// empty. Cancel safe.
     ///
     /// # Errors
     /// Fails if the master has lost the tasks, refuses the request, or is permanently unreachable.
@@ -101,7 +109,7 @@ impl<'a> OutcomeWatch<'a> {
         }
     }
 
-    /// Waits for the next task with an outcome. Returns none if all awaited tasks are taken.
+    /// Waits for the next batch of outcomes. Returns `None` if all remaining tasks are taken.
     ///
     /// # Errors
     /// Returns the same errors as [`OutcomeWatch::next`].
@@ -182,18 +190,19 @@ impl<'a> OutcomeWatch<'a> {
             self.watched.remove(outcome.task);
             self.awaited.remove(outcome.task)
         };
-        let new = outcomes.extract_if(.., is_new).collect();
-        // A shared master resends the remaining outcomes with the next subscription.
+        let new_outcomes = outcomes.extract_if(.., is_new).collect();
+        // Keep the outcomes that are not awaited yet. This is unnecessary on a shared master, which
+        // resends them with the next subscription.
         if self.master_use == MasterUse::Exclusive {
             self.early.extend(outcomes);
         }
         WatchedOutcomes {
-            outcomes: new,
+            outcomes: new_outcomes,
             ..WatchedOutcomes::default()
         }
     }
 
-    /// Finds the watched tasks whose outcomes never come.
+    /// Asks the master which watched tasks are taken.
     async fn find_taken(&mut self) -> Result<WatchedOutcomes, ClientError> {
         if !self.client.stores_submits() {
             self.subscribe_afresh().await?;
@@ -218,8 +227,9 @@ impl<'a> OutcomeWatch<'a> {
     async fn subscribe_afresh(&mut self) -> Result<(), ClientError> {
         self.is_outdated = true;
         self.client.watch(Vec::new()).await?;
-        // A cancel's reply is ordered with the outcomes, but may overtake outcomes that the master
-        // sends in the same turn.
+        // Flush the stream with empty cancel requests, whose replies are ordered with the outcomes.
+        // Two are needed, because a reply may overtake outcomes that the master sends in the same
+        // loop iteration.
         for _ in 0..2 {
             self.client.cancel(Vec::new()).await?;
         }
@@ -230,14 +240,14 @@ impl<'a> OutcomeWatch<'a> {
 
     /// Ends the wait for the watched tasks that are not `pending`, and returns them.
     fn end_taken(&mut self, pending: &TaskSet) -> TaskSet {
-        let without = |set: &TaskSet, other: &TaskSet| -> TaskSet {
+        let difference = |set: &TaskSet, other: &TaskSet| -> TaskSet {
             set.ranges()
                 .flat_map(|range| other.absent_in(range))
                 .collect()
         };
-        let taken = without(&self.watched, pending);
-        self.watched = without(&self.watched, &taken);
-        self.awaited = without(&self.awaited, &taken);
+        let taken = difference(&self.watched, pending);
+        self.watched = difference(&self.watched, &taken);
+        self.awaited = difference(&self.awaited, &taken);
         taken
     }
 }

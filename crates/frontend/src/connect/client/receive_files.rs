@@ -1,4 +1,8 @@
-//! Downloads files from a master.
+//! Downloads files from a master, verifies their digests, and publishes them by renaming them to
+//! their final names.
+//!
+//! Small files share one stream, and large downloads resume after an interruption. Direct outputs,
+//! which a local worker has left on this host's file system, are moved instead of downloaded.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -38,12 +42,12 @@ pub(super) struct Download<'a> {
     path: PathBuf,
     /// Files that are not written yet, in order.
     remaining: &'a [ResultFile],
-    /// The partially received next file, kept between retries of its transfer (X3).
+    /// The partially received next file, kept so that a retry resumes the transfer (guarantee X3).
     interrupted: Option<TempFile>,
 }
 
 impl<'a> Download<'a> {
-    /// Creates the directory `root` if it is missing.
+    /// Prepares to download `targets` into `root`, creating the directory if necessary.
     pub(super) async fn new(
         root: &Path,
         places: &Arc<ResultPlaces>,
@@ -65,7 +69,7 @@ impl<'a> Download<'a> {
         self.remaining.len()
     }
 
-    /// Returns the bytes of the next file that have arrived.
+    /// Returns how many bytes of the next file have been received.
     pub(super) fn resume_offset(&self) -> u64 {
         self.interrupted.as_ref().map_or(0, TempFile::written_bytes)
     }
@@ -88,15 +92,15 @@ impl<'a> Download<'a> {
             return Ok(false);
         }
         let root = Arc::clone(&self.root);
-        let place = move || {
+        let move_batch = move || {
             let (mut files, mut failure) = (Vec::new(), None);
             root.look_up(batch.iter().map(|(file, _)| file));
-            for taken in parallel_files::map(&batch, |(file, source)| {
+            for move_result in parallel_files::map(&batch, |(file, source)| {
                 root.take_direct(file, source)?
                     .map(|file| root.flush_early(file))
                     .transpose()
             }) {
-                match taken {
+                match move_result {
                     Ok(Some(file)) => files.push(file),
                     other => {
                         failure = Some(other.map(|_| false));
@@ -111,7 +115,7 @@ impl<'a> Download<'a> {
             root.close(files);
             Ok(results)
         };
-        for result in blocking(place).await.map_err(file_error(&self.path))? {
+        for result in blocking(move_batch).await.map_err(file_error(&self.path))? {
             let next = &self.remaining[0];
             if !result.map_err(file_error(&self.path.join(path_of(&next.target.name))))? {
                 let digest = next.digest();
@@ -128,23 +132,24 @@ impl<'a> Download<'a> {
         link: &Link,
         local_store: Option<LocalStore>,
     ) -> Result<(), TransferFailure> {
-        let stored = self
+        let stored_files = self
             .remaining
             .iter()
             .take_while(|file| file.direct_path.is_none());
-        let first = &self.remaining[..stored.take(PACK_FILES).count()];
-        // The master keeps small files in segments, so they come over the connection.
-        let large = first
+        let candidates = &self.remaining[..stored_files.take(PACK_FILES).count()];
+        // Only large files can be copied from a local store. The master packs small files into
+        // segment files, so they are downloaded over the connection.
+        let large_count = candidates
             .iter()
             .take_while(|file| file.bytes() > SMALL_FILE_BYTES_MAX)
             .count();
         if let Some(local_store) = local_store
-            && large > 0
+            && large_count > 0
             && self.interrupted.is_none()
         {
-            let copied = local_store.get(&self.root, &first[..large]).await;
-            self.remaining = &self.remaining[copied..];
-            if copied > 0 {
+            let copied_count = local_store.get(&self.root, &candidates[..large_count]).await;
+            self.remaining = &self.remaining[copied_count..];
+            if copied_count > 0 {
                 return Ok(());
             }
         }
@@ -153,24 +158,24 @@ impl<'a> Download<'a> {
         }
         let mut bytes = 0;
         let mut count = 0;
-        while let Some(target) = first.get(count)
+        while let Some(target) = candidates.get(count)
             && (count == 0 || bytes + target.bytes().min(PACK_BYTES + 1) <= PACK_BYTES)
         {
             bytes += target.bytes().min(PACK_BYTES + 1);
             count += 1;
         }
         let pack = &self.remaining[..count];
-        if let [only] = pack
-            && link.prefers_tcp(only.bytes())
-            && let Some(received) = self.receive_over_tcp(link, only).await
+        if let [single_file] = pack
+            && link.prefers_tcp(single_file.bytes())
+            && let Some(receive_result) = self.receive_over_tcp(link, single_file).await
         {
-            received?;
+            receive_result?;
             self.skip();
             return Ok(());
         }
-        let mut answer = match pack {
-            [only] if is_sent_in_ranges(link, only.bytes()) => {
-                let (digest, bytes) = (only.digest(), only.bytes());
+        let mut response = match pack {
+            [single_file] if is_sent_in_ranges(link, single_file.bytes()) => {
+                let (digest, bytes) = (single_file.digest(), single_file.bytes());
                 Answer::Ranges(Box::new(RangeReader::new(link, FileRef { digest, bytes })))
             }
             _ => {
@@ -178,10 +183,10 @@ impl<'a> Download<'a> {
                 Answer::Stream(Streams::request(link, &request).await?)
             }
         };
-        let mut left = pack;
-        while let batch @ [_, ..] = next_batch(left) {
-            self.receive_batch(&mut answer, batch).await?;
-            left = &left[batch.len()..];
+        let mut pending_files = pack;
+        while let batch @ [_, ..] = next_batch(pending_files) {
+            self.receive_batch(&mut response, batch).await?;
+            pending_files = &pending_files[batch.len()..];
         }
         Ok(())
     }
@@ -211,14 +216,14 @@ impl<'a> Download<'a> {
             .receive_batch(&mut Answer::Ranges(Box::new(ranges)), next)
             .await
         {
-            // A power cut may have damaged the beginning, so the whole file is downloaded.
+            // Start over, because a power cut may have damaged the part that was already on disk.
             Err(TransferFailure::Permanent(ClientError::Transfer(TransferError::Refused(
                 RefusalReason::WrongContents,
             )))) => {
                 self.discard_interrupted();
                 Ok(false)
             }
-            received => received.map(|()| true),
+            receive_result => receive_result.map(|()| true),
         }
     }
 
@@ -238,64 +243,64 @@ impl<'a> Download<'a> {
         let (root, path) = (Arc::clone(&self.root), self.path.clone());
         let request = BulkRequest::Get(vec![file.digest()]);
         let interrupted = self.interrupted.take();
-        let (received, interrupted) = on_transfer_thread(Box::pin(async move {
+        let (receive_result, interrupted) = on_transfer_thread(Box::pin(async move {
             let Some(streams) = Streams::request_over_tcp(&link, &request).await else {
                 return (None, interrupted);
             };
-            let mut answer = Answer::Stream(streams);
+            let mut response = Answer::Stream(streams);
             let mut download = Download {
                 root,
                 path,
                 remaining: &batch,
                 interrupted,
             };
-            let received = download.receive_batch(&mut answer, &batch).await;
+            let receive_result = download.receive_batch(&mut response, &batch).await;
             if let (Err(TransferFailure::Connection(error)), Answer::Stream(streams)) =
-                (&received, answer)
+                (&receive_result, response)
             {
                 streams.fall_back_after(*error);
             }
-            (Some(received), download.interrupted)
+            (Some(receive_result), download.interrupted)
         }))
         .await;
         self.interrupted = interrupted;
-        received
+        receive_result
     }
 
-    /// Receives the next files up to the first that fails, and publishes them together.
+    /// Receives the files in `batch`, stopping at the first failure, and publishes them together.
     async fn receive_batch(
         &mut self,
-        answer: &mut Answer,
+        response: &mut Answer,
         batch: &[ResultFile],
     ) -> Result<(), TransferFailure> {
-        let (mut arrived, mut received) = (Vec::new(), Ok(()));
+        let (mut received_files, mut receive_result) = (Vec::new(), Ok(()));
         for target in batch {
-            received = self
-                .receive_file(answer, target)
+            receive_result = self
+                .receive_file(response, target)
                 .await
-                .map(|file| arrived.push((target.clone(), file)));
-            if received.is_err() {
+                .map(|file| received_files.push((target.clone(), file)));
+            if receive_result.is_err() {
                 break;
             }
         }
         let root = Arc::clone(&self.root);
-        let published = blocking(move || Ok(write_batch(&root, arrived)))
+        let published = blocking(move || Ok(write_batch(&root, received_files)))
             .await
             .map_err(file_error(&self.path))?;
         for (target, result) in batch.iter().zip(published) {
             result.map_err(file_error(&self.path.join(path_of(&target.target.name))))?;
             self.remaining = &self.remaining[1..];
         }
-        received
+        receive_result
     }
 
     async fn receive_file(
         &mut self,
-        answer: &mut Answer,
+        response: &mut Answer,
         target: &ResultFile,
     ) -> Result<ArrivedFile, TransferFailure> {
         let path = self.path.join(path_of(&target.target.name));
-        let verified = |file, is_intact: bool| {
+        let check_intact = |file, is_intact: bool| {
             is_intact
                 .then_some(file)
                 .ok_or_else(|| TransferError::Refused(RefusalReason::WrongContents).into())
@@ -303,18 +308,18 @@ impl<'a> Download<'a> {
         let mut file = if let Some(file) = self.interrupted.take() {
             file
         } else {
-            let first = answer.read(target, target.bytes()).await?;
-            if first.len() as u64 == target.bytes() {
-                let is_intact = *blake3::hash(&first).as_bytes() == target.digest().0;
-                return verified(ArrivedFile::InMemory(first), is_intact);
+            let first_chunk = response.read(target, target.bytes()).await?;
+            if first_chunk.len() as u64 == target.bytes() {
+                let is_intact = *blake3::hash(&first_chunk).as_bytes() == target.digest().0;
+                return check_intact(ArrivedFile::InMemory(first_chunk), is_intact);
             }
             let (root, target) = (Arc::clone(&self.root), target.clone());
-            blocking(move || write(root.create_file(&target)?, &first))
+            blocking(move || write(root.create_file(&target)?, &first_chunk))
                 .await
                 .map_err(file_error(&path))?
         };
         while file.written_bytes() < target.bytes() {
-            match answer
+            match response
                 .read(target, target.bytes() - file.written_bytes())
                 .await
             {
@@ -331,20 +336,20 @@ impl<'a> Download<'a> {
         }
         file.is_kept = false;
         let is_intact = file.matches(target.digest());
-        verified(ArrivedFile::Written(Box::new(file)), is_intact)
+        check_intact(ArrivedFile::Written(Box::new(file)), is_intact)
     }
 }
 
-/// A file that has arrived whole, and matches its digest.
+/// A completely received file that matches its digest.
 enum ArrivedFile {
     InMemory(Vec<u8>),
     Written(Box<TempFile>),
 }
 
 /// Writes and publishes files. Returns their results, up to the first file that cannot be created.
-fn write_batch(root: &DownloadDir, arrived: Vec<(ResultFile, ArrivedFile)>) -> Vec<io::Result<()>> {
-    root.look_up(arrived.iter().map(|(target, _)| target));
-    let written = parallel_files::consume(arrived, |(target, file)| {
+fn write_batch(root: &DownloadDir, received_files: Vec<(ResultFile, ArrivedFile)>) -> Vec<io::Result<()>> {
+    root.look_up(received_files.iter().map(|(target, _)| target));
+    let written = parallel_files::consume(received_files, |(target, file)| {
         let file = match file {
             ArrivedFile::InMemory(contents) => write(root.create_file(&target)?, &contents)?,
             ArrivedFile::Written(file) => *file,
@@ -363,40 +368,40 @@ fn write_batch(root: &DownloadDir, arrived: Vec<(ResultFile, ArrivedFile)>) -> V
     results
 }
 
-/// The source of the requested files.
+/// The master's response to a download request.
 enum Answer {
     /// One stream with each file's length and contents.
     Stream(Streams),
-    /// The ranges of one file.
+    /// A single file, sent as separate byte ranges.
     Ranges(Box<RangeReader>),
 }
 
 impl Answer {
-    /// Reads the next of the `remaining` bytes of a file.
+    /// Reads the next chunk of `file`, of which `remaining` bytes are still unread.
     async fn read(
         &mut self,
         file: &ResultFile,
         remaining: u64,
     ) -> Result<Vec<u8>, TransferFailure> {
-        let missing = || {
+        let missing_error = || {
             ClientError::ContentMissing {
                 digest: file.digest(),
             }
             .into()
         };
-        let answer = match self {
-            Answer::Ranges(ranges) => return ranges.read().await?.ok_or_else(missing),
+        let response = match self {
+            Answer::Ranges(ranges) => return ranges.read().await?.ok_or_else(missing_error),
             Answer::Stream(streams) => &mut streams.receiving,
         };
-        let mut most = CHUNK_BYTES as u64;
+        let mut chunk_bytes_max = CHUNK_BYTES as u64;
         if remaining == file.bytes() {
-            match stream::read_length(answer).await? {
-                ABSENT => return Err(missing()),
+            match stream::read_length(response).await? {
+                ABSENT => return Err(missing_error()),
                 bytes if bytes != remaining => return Err(TransferError::Protocol.into()),
-                _ => most = SMALL_BYTES,
+                _ => chunk_bytes_max = SMALL_BYTES,
             }
         }
-        Ok(stream::read_small(answer, remaining.min(most), &RateLimiter::default()).await?)
+        Ok(stream::read_small(response, remaining.min(chunk_bytes_max), &RateLimiter::default()).await?)
     }
 }
 

@@ -1,4 +1,7 @@
-//! Sends files to a master.
+//! Uploads input files to a master.
+//!
+//! A file is either pushed in a `Put` request or *offered*, in which case the master requests it
+//! range by range. Interrupted uploads of large files are resumed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -39,20 +42,21 @@ pub(super) struct Uploads {
     /// The offset at which an upload was last resumed. A change shows that retries make progress.
     pub resumed_at: AtomicU64,
     can_resume: AtomicBool,
-    /// Held while a file is offered, because its sender takes all requests of the master.
+    /// Allows only one offered file at a time, because its sender consumes all of the master's
+    /// range requests.
     offer_lock: tokio::sync::Mutex<()>,
 }
 
 impl Uploads {
-    /// Notes the master's wire version.
+    /// Enables resuming if the master's wire version supports it.
     pub(super) fn set_version(&self, version: u16) {
         self.can_resume
             .store(version >= RESUME_VERSION, Ordering::Relaxed);
     }
 }
 
-/// Sends the files that the master lacks. Small files share a stream. A large file has its own, or is
-/// copied if the master's store is on this host.
+/// Uploads the files that the master lacks. Small files share a stream. Each large file gets its
+/// own stream, or is copied if the master's store is on this host.
 pub(super) async fn send_missing(
     link: &Link,
     local_store: Option<LocalStore>,
@@ -64,19 +68,20 @@ pub(super) async fn send_missing(
         OutgoingFile::measure(*digest, path)
     })
     .await?;
-    // Only the master can append to the segments in which it keeps small files.
+    // Copy only large files into a local store. Small files are kept in segment files, to which
+    // only the master can append.
     let is_large = |file: &OutgoingFile| file.bytes > SMALL_FILE_BYTES_MAX;
     if let Some(local_store) = local_store
         && outgoing.iter().any(is_large)
     {
-        let large = Vec::from_iter(
+        let large_files = Vec::from_iter(
             outgoing
                 .iter()
                 .filter(|file| is_large(file))
                 .map(|file| (file.digest, file.path.clone())),
         );
-        local_store.put(&large, sent_bytes).await;
-        let uncopied = BTreeMap::from_iter(find_missing(link, &large).await?);
+        local_store.put(&large_files, sent_bytes).await;
+        let uncopied = BTreeMap::from_iter(find_missing(link, &large_files).await?);
         outgoing.retain(|file| !is_large(file) || uncopied.contains_key(&file.digest));
     }
     let mut outgoing = outgoing.into_iter().peekable();
@@ -85,13 +90,13 @@ pub(super) async fn send_missing(
             continue;
         }
         if link.prefers_tcp(first.bytes)
-            && let Some(sent) = send_over_tcp(link, &first, sent_bytes).await
+            && let Some(send_result) = send_over_tcp(link, &first, sent_bytes).await
         {
-            sent?;
+            send_result?;
             continue;
         }
         if is_sent_in_ranges(link, first.bytes) {
-            let _alone = uploads.offer_lock.lock().await;
+            let _offer_guard = uploads.offer_lock.lock().await;
             let source = InputReader::open(&first).await?;
             let (_, answer) = send_request(link, &BulkRequest::Offer(first.contents())).await?;
             send_ranges(link, source, answer, sent_bytes).await?;
@@ -111,7 +116,8 @@ pub(super) async fn send_missing(
     Ok(())
 }
 
-/// Applies blocking `work` to several files at once, and returns the first error.
+/// Runs the blocking function `work` on all files in parallel. Returns the results, or the first
+/// error.
 async fn on_each<T: Send + Sync + 'static, R: Send + 'static>(
     files: Vec<T>,
     work: fn(&T) -> Result<R, ClientError>,
@@ -132,13 +138,12 @@ async fn find_missing(
 ) -> Result<Vec<(Digest, PathBuf)>, TransferFailure> {
     let request = BulkRequest::Have(files.iter().map(|(digest, _)| *digest).collect());
     let (_, mut answer) = send_request(link, &request).await?;
-    let mut held = vec![0; files.len()];
-    stream::read_exact(&mut answer, &mut held).await?;
-    let missing = files.iter().zip(held).filter(|(_, held)| *held == 0);
+    let mut presence = vec![0; files.len()];
+    stream::read_exact(&mut answer, &mut presence).await?;
+    let missing = files.iter().zip(presence).filter(|(_, presence)| *presence == 0);
     Ok(missing.map(|(file, _)| file.clone()).collect())
 }
 
-/// A file to send.
 #[derive(Clone)]
 struct OutgoingFile {
     digest: Digest,
@@ -168,7 +173,8 @@ impl OutgoingFile {
         })
     }
 
-    /// Returns a small file as a `Put` request sends it: its length, and then its verified contents.
+    /// Reads a small file and encodes it for a `Put` request: its length, then its verified
+    /// contents.
     fn read_framed(&self) -> Result<Vec<u8>, ClientError> {
         let (source, _) = open_file(&self.path)
             .map_err(file_error(&self.path))?
@@ -211,16 +217,16 @@ async fn send_files(
     sent_bytes: &AtomicU64,
 ) -> Result<(), TransferFailure> {
     // Only the first file of a request can be large.
-    let (large, small) = files.split_at(files.partition_point(|file| file.bytes > SMALL_BYTES));
-    let sent = async {
-        for file in large {
+    let (large_files, small_files) = files.split_at(files.partition_point(|file| file.bytes > SMALL_BYTES));
+    let send_result = async {
+        for file in large_files {
             stream::write(&mut streams.sending, &file.bytes.to_le_bytes()).await?;
             let mut source = InputReader::open(file).await?;
             source
                 .send(&mut streams.sending, file.bytes, sent_bytes)
                 .await?;
         }
-        for group in small.chunks(READ_FILES_MAX) {
+        for group in small_files.chunks(READ_FILES_MAX) {
             for framed in on_each(group.to_vec(), OutgoingFile::read_framed).await? {
                 let bytes = (framed.len() - size_of::<u64>()) as u64;
                 stream::write_owned(&mut streams.sending, framed, &RateLimiter::default()).await?;
@@ -230,7 +236,7 @@ async fn send_files(
         Ok(())
     }
     .await;
-    if let Err(failure) = sent {
+    if let Err(failure) = send_result {
         if let TransferFailure::Connection(error) = failure {
             streams.fall_back_after(error);
         }
@@ -238,15 +244,16 @@ async fn send_files(
         return Err(failure);
     }
     streams.sending.finish();
-    let mut accepted = [0];
-    stream::read_exact(&mut streams.receiving, &mut accepted).await?;
-    match accepted {
+    let mut ack = [0];
+    stream::read_exact(&mut streams.receiving, &mut ack).await?;
+    match ack {
         [1] => Ok(()),
         _ => Err(TransferError::Protocol.into()),
     }
 }
 
-/// Completes an interrupted upload (X3). Returns false if the file has to be sent from its start.
+/// Resumes an interrupted upload (guarantee X3). Returns false if the file must be sent from the
+/// start.
 async fn resume_upload(
     link: &Link,
     file: &OutgoingFile,
@@ -255,9 +262,10 @@ async fn resume_upload(
     if !uploads.can_resume.load(Ordering::Relaxed) {
         return Ok(false);
     }
-    let _alone = uploads.offer_lock.lock().await;
+    let _offer_guard = uploads.offer_lock.lock().await;
     let (_, mut answer) = send_request(link, &BulkRequest::Resume(file.contents())).await?;
-    // The master first hashes what it has, so only the connection's timeout applies.
+    // Wait with only the connection's timeout, because the master hashes its partial file before it
+    // replies.
     let mut offset = Vec::new();
     while offset.len() < 8 && answer.read_arrived(1, &mut offset).await? == ReadStatus::Data {}
     let offset = u64::from_le_bytes(
@@ -278,11 +286,12 @@ async fn resume_upload(
         .seek(SeekFrom::Start(offset))
         .map_err(file_error(&file.path))?;
     match send_ranges(link, source, answer, &uploads.sent_bytes).await {
-        // Either the master's part is damaged or the file has changed. A whole upload tells which.
+        // Either the master's partial file is damaged or the local file has changed. Upload the
+        // whole file to find out.
         Err(TransferFailure::Permanent(ClientError::Transfer(TransferError::Refused(
             RefusalReason::WrongContents,
         )))) => Ok(false),
-        sent => sent.map(|()| true),
+        send_result => send_result.map(|()| true),
     }
 }
 
@@ -293,30 +302,32 @@ async fn send_ranges(
     mut answer: impl Source,
     sent_bytes: &AtomicU64,
 ) -> Result<(), TransferFailure> {
-    let (offered, credit) = (source.file.contents(), link.window().send(source.remaining));
+    let (file_ref, credit) = (source.file.contents(), link.window().send(source.remaining));
     let send = async {
         while source.remaining > 0 {
             let (mut sending, bytes) =
-                accept_range(link, offered, offered.bytes - source.remaining).await?;
+                accept_range(link, file_ref, file_ref.bytes - source.remaining).await?;
             credit.renew();
             source.send(&mut sending, bytes, sent_bytes).await?;
         }
         Ok::<(), TransferFailure>(())
     };
-    // The master watches the progress, and its answer says why it has stopped a range.
-    let mut accepted = Vec::new();
+    // If a range's stream breaks, keep waiting for the answer: the master monitors the transfer,
+    // and its answer says why it stopped.
+    let mut ack = Vec::new();
     tokio::select! {
         Err(failure @ (TransferFailure::Permanent(_) | TransferFailure::Connection(TransferError::Stalled))) = send => return Err(failure),
-        answered = answer.read_arrived(1, &mut accepted) => answered?,
+        answered = answer.read_arrived(1, &mut ack) => answered?,
     };
-    match accepted[..] {
+    match ack[..] {
         [1] => Ok(()),
         _ => Err(TransferError::ConnectionLost.into()),
     }
 }
 
-/// Reads a file and hashes it on the way. If it changed after it was hashed, the transfer fails
-/// before its last bytes (X4), even if the bytes sent are the old ones.
+/// Reads an input file for upload and verifies it. If the file has changed since it was hashed, the
+/// read fails before the last chunk, even if the bytes read so far match. Tasks therefore never see
+/// a mixture of two versions (guarantee X4).
 struct InputReader<'a> {
     file: &'a OutgoingFile,
     source: Arc<File>,
@@ -363,15 +374,16 @@ impl<'a> InputReader<'a> {
         self.remaining -= bytes;
         let (source, mut hasher) = (Arc::clone(&self.source), std::mem::take(&mut self.hasher));
         let path_at_end = (self.remaining == 0).then(|| self.file.path.clone());
-        let (whole, stamp) = (self.file.contents(), self.stamp);
+        let (expected, stamp) = (self.file.contents(), self.stamp);
         let read = blocking(move || {
             let mut chunk = Vec::with_capacity(bytes as usize);
             (&*source).take(bytes).read_to_end(&mut chunk)?;
             hasher.update(&chunk);
             let is_unchanged = path_at_end.is_none_or(|path| {
-                // After a resume, only the master can hash the whole file.
-                (hasher.count() < whole.bytes || *hasher.finalize().as_bytes() == whole.digest.0)
-                    && std::fs::metadata(path).is_ok_and(|now| Stamp::of(&now) == stamp)
+                // Skip the digest check for a resumed upload, where only the master can hash the
+                // whole file.
+                (hasher.count() < expected.bytes || *hasher.finalize().as_bytes() == expected.digest.0)
+                    && std::fs::metadata(path).is_ok_and(|metadata| Stamp::of(&metadata) == stamp)
             });
             Ok((is_unchanged && chunk.len() as u64 == bytes).then_some((hasher, chunk)))
         });
@@ -382,7 +394,8 @@ impl<'a> InputReader<'a> {
     }
 }
 
-/// Opens a file. `None` if it is no longer a regular file; a pipe does not block.
+/// Opens a file, or returns `None` if it is no longer a regular file. Does not block on a named
+/// pipe.
 fn open_file(path: &Path) -> io::Result<Option<(File, Stamp)>> {
     let mut options = File::options();
     options
@@ -393,5 +406,5 @@ fn open_file(path: &Path) -> io::Result<Option<(File, Stamp)>> {
     Ok(metadata.is_file().then(|| (file, Stamp::of(&metadata))))
 }
 
-/// Small files that are read together before they are sent.
+/// Maximum number of small files read into memory before they are sent.
 const READ_FILES_MAX: usize = 64;

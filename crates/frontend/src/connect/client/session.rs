@@ -1,4 +1,7 @@
 //! The async task that maintains a client's control connection.
+//!
+//! It sends the client's requests and routes each reply to the waiting caller. After a reconnect it
+//! checks that the master still knows the client's tasks, and resends the unanswered requests.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -32,13 +35,13 @@ use muster_transport::endpoint::{CloseReason, Link};
 use muster_transport::frames::FrameReader;
 use muster_transport::keys::KnownReplicas;
 
-/// A request of the client to its session.
+/// A request from the client to its session task.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "most requests are frames")]
 pub(super) enum SessionRequest {
     /// Send a frame and wait for its reply.
     Frame(Frame, ReplySender),
-    /// Ask for outcomes by this frame; replaces the earlier watch.
+    /// Subscribe to outcomes with this frame, replacing the previous subscription.
     Watch(Frame, mpsc::Sender<Outcomes>),
     /// Tell the master that the user has these outcomes.
     Delivered(Delivered),
@@ -46,7 +49,8 @@ pub(super) enum SessionRequest {
     Pools(Pools),
     /// Make the master forget a lost site. The request has no reply.
     ForgetSite(ForgetSite),
-    /// The master is about to be stopped. The request has no reply.
+    /// Make a master that is about to stop withdraw the tasks that sites may start without it. The
+    /// request has no reply.
     WithdrawReserves,
 }
 
@@ -70,7 +74,7 @@ pub(super) enum ReplySender {
     Queue(oneshot::Sender<Option<QueueInfo>>),
     /// The states of tasks; `None` if the master does not report them.
     States(oneshot::Sender<Option<Vec<StateRange>>>),
-    /// A submit; none if the master does not know it.
+    /// The record of a submit; `None` if the master does not know the submit.
     Submit(oneshot::Sender<Option<SubmitRecord>>),
     /// The answer to the `Inspect` query with this id.
     Inspected(u64, oneshot::Sender<Answer>),
@@ -84,7 +88,7 @@ pub(super) enum ReplySender {
     OutputRead(u64, oneshot::Sender<Result<OutputChunk, OutputUnavailable>>),
 }
 
-/// The state that outlives a connection.
+/// Client state that is kept across reconnects.
 #[derive(Debug)]
 pub(super) struct Session {
     options: ClientOptions,
@@ -92,12 +96,13 @@ pub(super) struct Session {
     failure: Arc<OnceLock<ClientError>>,
     identity: IdentityCheck,
     files: Arc<FileTransfers>,
-    /// The version of the protocol that the master understands.
+    /// The wire version of the current connection.
     version: u16,
-    /// Frames without a reply, oldest first; sent again on a new connection.
+    /// Encoded requests that await a reply, oldest first. They are resent after a reconnect.
     unanswered: VecDeque<(Vec<u8>, ReplySender)>,
     watch: Option<OutcomeWatch>,
-    /// Tasks whose outcomes the user has. A restarted master may send them again; they are dropped.
+    /// Tasks whose outcomes have been delivered to the user. If a restarted master resends these
+    /// outcomes, they are dropped.
     delivered: TaskSet,
     outcome_digests: Arc<OutcomeDigests>,
 }
@@ -107,17 +112,17 @@ pub(super) struct Session {
 struct OutcomeWatch {
     frame: Frame,
     sender: mpsc::Sender<Outcomes>,
-    /// Tasks whose outcomes were returned.
+    /// Tasks whose outcomes have been forwarded to the subscriber.
     seen: TaskSet,
 }
 
-/// The reason for the end of a connection.
+/// Why a connection ended.
 enum ConnectionEnd {
     /// The client was closed.
     Closed,
     /// The connection was lost; the session reconnects.
     Lost(CloseReason),
-    /// The master is silent, and its successor has answered at this address.
+    /// The master stopped responding, and its replacement answered at this address.
     Moved(SocketAddr, Link),
 }
 
@@ -174,7 +179,7 @@ impl Session {
             if let Some(connected) = connected.take() {
                 connected.send(()).ok();
             }
-            let served = async {
+            let serve = async {
                 if has_moved {
                     tokio::select! {
                         () = files.put_again() => {}
@@ -184,7 +189,7 @@ impl Session {
                 self.serve_connection(&link, sending, frames).await
             };
             let end = tokio::select! {
-                end = served => end?,
+                end = serve => end?,
                 (address, new) = files.address.dial_moved_when_silent(&link) => ConnectionEnd::Moved(address, new),
             };
             files.address.set_lost();
@@ -224,8 +229,8 @@ impl Session {
         if awaits_status {
             Frame::from(Status {}).encode(&mut bytes);
         }
-        let mut is_held = awaits_status || awaits_numbering && self.identity.is_needed();
-        if !is_held {
+        let mut is_sending_paused = awaits_status || awaits_numbering && self.identity.is_needed();
+        if !is_sending_paused {
             self.repeat_requests(&mut bytes);
         }
         loop {
@@ -234,7 +239,7 @@ impl Session {
             }
             bytes.clear();
             tokio::select! {
-                request = self.requests.recv(), if !is_held => match request {
+                request = self.requests.recv(), if !is_sending_paused => match request {
                     Some(request) => self.start_request(request, &mut bytes),
                     None => {
                         if sending.finish().is_ok() {
@@ -252,13 +257,13 @@ impl Session {
                         self.files.address.set_id(info.numbering.master);
                         if !std::mem::take(&mut awaits_numbering) {
                             self.answer_queue(info);
-                        } else if std::mem::take(&mut is_held) {
+                        } else if std::mem::take(&mut is_sending_paused) {
                             self.repeat_requests(&mut bytes);
                         }
                     }
                     Ok(Frame::StatusReply(status)) if awaits_status => {
                         self.identity.accept_earlier_release(&status)?;
-                        (awaits_status, is_held) = (false, false);
+                        (awaits_status, is_sending_paused) = (false, false);
                         self.repeat_requests(&mut bytes);
                     }
                     Ok(frame) => if self.handle_frame(frame, &mut bytes).is_err() {
@@ -282,7 +287,7 @@ impl Session {
         self.options.role == Role::Master && self.version > LAST_VERSION
     }
 
-    /// Appends the watch and the requests without a reply.
+    /// Encodes the subscription and all unanswered requests into `bytes`, for a new connection.
     fn repeat_requests(&self, bytes: &mut Vec<u8>) {
         if self.options.role == Role::Master
             && self.version >= UPDATES_VERSION
@@ -300,7 +305,7 @@ impl Session {
 
     fn start_request(&mut self, request: SessionRequest, bytes: &mut Vec<u8>) {
         match request {
-            // A master of an earlier release does not know the frame.
+            // Answer requests locally if the master is too old to understand them.
             SessionRequest::Frame(Frame::RetryTasks(_), ReplySender::Retried(sender))
                 if self.version == FIRST_VERSION =>
             {
@@ -375,14 +380,14 @@ impl Session {
 
     fn answer_new_tasks(&mut self, submitted: &Submitted) {
         let result = submitted.result.map(|(first, count)| {
-            let after = u64::from(count).checked_sub(1);
-            Vec::from_iter(after.map(|after| (first, TaskId(first.0.saturating_add(after)))))
+            let last_offset = u64::from(count).checked_sub(1);
+            Vec::from_iter(last_offset.map(|last_offset| (first, TaskId(first.0.saturating_add(last_offset)))))
         });
         self.answer_submit(submitted.sequence, result);
     }
 
-    /// Answers a submit of keyed tasks. Their outcomes are forwarded again, even if they were
-    /// delivered before.
+    /// Handles the reply to a submit of tasks with keys. A key may match an existing task, so the
+    /// outcomes are forwarded even if they were delivered before.
     fn answer_keyed_tasks(&mut self, keyed: KeyedTasks) {
         for task in &keyed.tasks {
             self.delivered.remove(*task);
@@ -459,32 +464,34 @@ impl Session {
         }
     }
 
-    /// Passes on a history or a list. These replies have no number, and a history may overtake a
-    /// list, so they are told apart by their lines: a list has only JSON objects.
+    /// Forwards a task history or a task list to its caller. These replies have no request id and
+    /// may arrive out of order, so they are distinguished by content: a list consists of JSON
+    /// objects.
     fn answer_explain(&mut self, lines: Vec<Sentence<Explanation>>) {
         let is_list = lines
             .first()
             .is_none_or(|line| matches!(line, Sentence::Text(text) if text.starts_with('{')));
-        let is_same = |reply: &ReplySender| matches!(reply, ReplySender::Explained(subject, _) if matches!(subject, ExplainSubject::Tasks(..)) == is_list);
-        // A master of wire version 1 answers a request for a list with a history.
-        let is_any = |reply: &ReplySender| matches!(reply, ReplySender::Explained(..));
+        let is_same_kind = |reply: &ReplySender| matches!(reply, ReplySender::Explained(subject, _) if matches!(subject, ExplainSubject::Tasks(..)) == is_list);
+        // Fall back to any `Explain` request, because a master with wire version 1 answers a list
+        // request with a history.
+        let is_any_explain = |reply: &ReplySender| matches!(reply, ReplySender::Explained(..));
         if let Some(ReplySender::Explained(_, sender)) =
-            self.take_reply(is_same).or_else(|| self.take_reply(is_any))
+            self.take_reply(is_same_kind).or_else(|| self.take_reply(is_any_explain))
         {
             sender.send(lines).ok();
         }
     }
 
     fn answer_question(&mut self, reply: InspectReply) {
-        let is_asked = |waiting: &ReplySender| matches!(waiting, ReplySender::Inspected(ask, _) if *ask == reply.ask);
-        if let Some(ReplySender::Inspected(_, sender)) = self.take_reply(is_asked) {
+        let has_same_id = |waiting: &ReplySender| matches!(waiting, ReplySender::Inspected(ask, _) if *ask == reply.ask);
+        if let Some(ReplySender::Inspected(_, sender)) = self.take_reply(has_same_id) {
             sender.send(reply.answer).ok();
         }
     }
 
     fn answer_writable(&mut self, reply: muster_proto::wire::DataWritten) {
-        let is_asker = |waiting: &ReplySender| matches!(waiting, ReplySender::Writable(ask, _) if *ask == reply.ask);
-        if let Some(ReplySender::Writable(_, sender)) = self.take_reply(is_asker) {
+        let has_same_id = |waiting: &ReplySender| matches!(waiting, ReplySender::Writable(ask, _) if *ask == reply.ask);
+        if let Some(ReplySender::Writable(_, sender)) = self.take_reply(has_same_id) {
             sender.send(reply).ok();
         }
     }
@@ -499,11 +506,11 @@ impl Session {
     /// Handles a frame from the master.
     #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn handle_frame(&mut self, frame: Frame, bytes: &mut Vec<u8>) -> Result<(), UnexpectedFrame> {
-        // Sending a reply fails if the caller has stopped waiting.
+        // The handlers ignore send errors, which only mean that the caller has stopped waiting.
         match frame {
-            Frame::Addresses(told) => {
-                KnownReplicas::learn(&self.options.credentials, &told.catalog);
-                self.files.address.learn_catalog(told.catalog);
+            Frame::Addresses(addresses) => {
+                KnownReplicas::learn(&self.options.credentials, &addresses.catalog);
+                self.files.address.learn_catalog(addresses.catalog);
             }
             Frame::Submitted(submitted) => self.answer_new_tasks(&submitted),
             Frame::KeyedTasks(keyed) => self.answer_keyed_tasks(keyed),
@@ -601,14 +608,14 @@ impl Session {
 
     /// Removes and returns the oldest unanswered request that `matches_reply`.
     fn take_reply(&mut self, matches_reply: impl Fn(&ReplySender) -> bool) -> Option<ReplySender> {
-        let at = self
+        let index = self
             .unanswered
             .iter()
             .position(|(_, reply)| matches_reply(reply))?;
-        self.unanswered.remove(at).map(|(_, reply)| reply)
+        self.unanswered.remove(index).map(|(_, reply)| reply)
     }
 
-    /// Returns new outcomes to the watcher. Outcomes that the user has already are acknowledged again.
+    /// Forwards new outcomes to the subscriber, and acknowledges already delivered outcomes again.
     fn forward_outcomes(
         &mut self,
         mut outcomes: Outcomes,
@@ -620,39 +627,43 @@ impl Session {
         if let Some(last) = outcomes.outcomes.iter().map(|outcome| outcome.task).max() {
             self.identity.note_issued(last);
         }
-        let mut repeated = Vec::new();
+        let mut already_delivered = Vec::new();
         let was_empty = outcomes.outcomes.is_empty();
         outcomes.outcomes.retain(|outcome| {
             let task = outcome.task;
             self.outcome_digests.add(outcome);
             if self.delivered.contains(task) {
-                repeated.push(task);
+                already_delivered.push(task);
                 return false;
             }
             watch.seen.insert(task)
         });
-        if !repeated.is_empty() {
-            Frame::from(Delivered { tasks: repeated }).encode(bytes);
+        if !already_delivered.is_empty() {
+            Frame::from(Delivered { tasks: already_delivered }).encode(bytes);
         }
         if outcomes.outcomes.is_empty() && !was_empty {
-            // Only a frame that was sent without outcomes says that there are none left.
+            // An empty frame with no open tasks means that no outcomes are left. This frame is
+            // empty only because of the filter above, so keep the count positive.
             outcomes.open = outcomes.open.max(1);
         }
         let is_empty = outcomes.outcomes.is_empty();
         match watch.sender.try_send(outcomes) {
-            // A count of open tasks is out of date by the time a full queue is read.
+            // Drop a frame that carries only the open-task count, which would be stale by the time
+            // it is read.
             Err(mpsc::error::TrySendError::Full(_)) if is_empty => Ok(()),
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
-            // The queue holds all outcomes that a correct master sends without an acknowledgement.
+            // An overflow is a protocol violation, because the queue fits all outcomes that a
+            // master may send without an acknowledgement.
             Err(mpsc::error::TrySendError::Full(_)) => Err(UnexpectedFrame),
         }
     }
 }
 
-/// The master sent a frame that is not for users.
+/// The master sent a frame that the protocol does not allow here.
 struct UnexpectedFrame;
 
-/// Frames of outcomes queued for the watcher; a master sends no more without an acknowledgement.
+/// Capacity of the subscriber's queue, in frames. Equals the master's limit on unacknowledged
+/// outcomes.
 pub(super) const OUTCOMES_WAITING_MAX: usize = OUTCOMES_OUT_MAX;
-/// How long a master that has ended its stream gets to send the reason.
+/// How long to wait for the close reason after the master has ended its stream.
 const CLOSE_REASON_TIMEOUT: Duration = Duration::from_millis(500);

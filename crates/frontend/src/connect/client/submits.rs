@@ -1,4 +1,7 @@
-//! Submits tasks, and asks the master for the user's submits.
+//! Submits and updates tasks, and queries earlier submits.
+//!
+//! A *submit* is a set of tasks that a user submitted together. A *template* holds the settings
+//! that tasks share, and a *row* is a task's position in the submit's parameter table.
 
 use std::sync::Arc;
 
@@ -17,11 +20,11 @@ use super::session::ReplySender;
 use super::task_limits::check_limits;
 use super::{Client, ClientError, TaskRange};
 
-/// Tasks of one template, with what the master keeps of their submit.
+/// Tasks that share a template, with the metadata that the master stores about their submit.
 #[derive(Debug, Default)]
 pub struct NewTasks {
     pub bodies: Vec<TaskBody>,
-    /// The row and the digest of each task, or nothing; see [`Rows`].
+    /// The row number and digest of each task. May be empty; see [`Rows`].
     pub rows: Vec<(u64, u64)>,
     /// See [`Submit::begins`].
     pub begins: Option<Vec<u8>>,
@@ -29,7 +32,7 @@ pub struct NewTasks {
     pub amends: Vec<TaskId>,
 }
 
-/// Identifies a frame of tasks, so that the master recognises a repeated one.
+/// The id of a `Submit` frame, by which the master detects duplicates.
 #[derive(Debug)]
 pub(super) struct SubmitSequence {
     pub session: u64,
@@ -37,13 +40,15 @@ pub(super) struct SubmitSequence {
 }
 
 impl Client {
-    /// Submits tasks that share `template`. They are durable at the master when this returns (M1).
+    /// Submits tasks that share `template`. When this returns, the tasks are on the master's disk
+    /// (guarantee M1).
     ///
-    /// Many tasks are sent in several frames. Returns the task ids in order, in as few ranges as possible.
+    /// Large batches are split into several frames. Returns the task ids in order, in as few ranges
+    /// as possible.
     ///
     /// # Errors
-    /// Fails if the master refused the tasks, or cannot be reached. Frames before the refused one
-    /// are submitted.
+    /// Fails if the master refuses the tasks or cannot be reached. Tasks in earlier frames remain
+    /// submitted.
     pub async fn submit(
         &self,
         template: &Template,
@@ -59,7 +64,7 @@ impl Client {
         .await
     }
 
-    /// Like [`Client::submit`], but for the rows of an ensemble.
+    /// Like [`Client::submit`], but also sends the metadata in `NewTasks`.
     ///
     /// # Errors
     /// Returns the same errors as [`Client::submit`].
@@ -76,7 +81,7 @@ impl Client {
         for frame in split_into_frames(&Arc::new(template.clone()), tasks)? {
             for (first, last) in self.submit_frame(frame).await? {
                 match ranges.last_mut() {
-                    Some((_, before)) if before.0 + 1 == first.0 => *before = last,
+                    Some((_, previous_last)) if previous_last.0 + 1 == first.0 => *previous_last = last,
                     Some(_) | None => ranges.push((first, last)),
                 }
             }
@@ -84,7 +89,7 @@ impl Client {
         Ok(ranges)
     }
 
-    /// Submits groups that fit one frame, and returns their tasks in order. That needs
+    /// Submits task groups that fit in one frame, and returns their task ids in order. Requires
     /// [`Client::supports_task_keys`].
     pub(crate) async fn submit_groups(
         &self,
@@ -97,15 +102,16 @@ impl Client {
                 ..Submit::default()
             };
             let accepted = self.submit_frame(frame).await?;
-            // A master that has crashed may have recorded only the first groups.
+            // A master that crashed may have recorded only the first groups, so keep the rest for
+            // another submit.
             let mut count: u64 = accepted
                 .iter()
                 .map(|(first, last)| last.0 - first.0 + 1)
                 .sum();
             groups.retain(|group| {
-                let is_left = count == 0;
+                let is_unsubmitted = count == 0;
                 count = count.saturating_sub(group.tasks.len() as u64);
-                is_left
+                is_unsubmitted
             });
             ranges.extend(accepted);
         }
@@ -116,27 +122,28 @@ impl Client {
     /// all delivered tasks.
     pub(crate) async fn release_keys(&self, frame: ReleaseKeys) -> Result<(), ClientError> {
         for tasks in frame.tasks.chunks(BATCH_MAX) {
-            let part = ReleaseKeys {
+            let batch = ReleaseKeys {
                 tasks: tasks.to_vec(),
                 includes_delivered: frame.includes_delivered,
             };
-            self.request(part.into(), ReplySender::Released).await?;
+            self.request(batch.into(), ReplySender::Released).await?;
         }
         Ok(())
     }
 
-    /// Whether the master looks up keys, takes several templates at once, and changes the options
-    /// of a retry. Earlier releases do not.
+    /// Returns whether the master supports task keys, several templates per submit, and retries
+    /// with changed options.
     pub fn supports_task_keys(&self) -> bool {
         self.identity.version() >= KEYS_VERSION
     }
 
-    /// Returns whether the master can change unfinished tasks, enforces failure limits and has a ledger.
+    /// Returns whether the master supports task updates, failure limits and usage accounting.
     pub fn supports_updates(&self) -> bool {
         self.identity.version() >= UPDATES_VERSION
     }
 
-    /// Changes, holds or releases unfinished tasks. Returns `None` if the master's release cannot.
+    /// Changes, holds or releases unfinished tasks. Returns `None` if the master is too old to
+    /// support updates.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -144,30 +151,32 @@ impl Client {
         if !self.supports_updates() {
             return Ok(None);
         }
-        let mut all = Updated::default();
+        let mut total = Updated::default();
         for ranges in std::mem::take(&mut request.ranges).chunks(muster_proto::limits::RANGES_MAX) {
             self.identity.note_named(ranges);
-            let part = UpdateTasks {
+            let batch = UpdateTasks {
                 ranges: ranges.to_vec(),
                 ..request.clone()
             };
-            let updated = self.request(part.into(), ReplySender::Updated).await?;
-            all.selected += updated.selected;
-            all.changed += updated.changed;
-            all.unreached.extend(updated.unreached);
-            all.followers.extend(updated.followers);
+            let updated = self.request(batch.into(), ReplySender::Updated).await?;
+            total.selected += updated.selected;
+            total.changed += updated.changed;
+            total.unreached.extend(updated.unreached);
+            total.followers.extend(updated.followers);
         }
-        Ok(Some(all))
+        Ok(Some(total))
     }
 
-    /// Returns whether the master can lay the outputs of earlier steps over an input directory.
+    /// Returns whether the master can overlay an input directory with the outputs of earlier steps.
     pub(crate) fn supports_overlays(&self) -> bool {
         muster_proto::legacy::capabilities_of(self.identity.version())
             .contains(muster_proto::Capabilities::OVERLAYS)
     }
 
-    /// Returns a template as a part of this client's submit. Tasks with limits have a submit for
-    /// each set of options, so that they share the limits whatever is submitted between them.
+    /// Returns a copy of `template` with this client's submit key.
+    ///
+    /// A template with a concurrency or rate limit gets a separate key for each set of options, so
+    /// that its tasks share the limit even if other tasks are submitted in between.
     pub(crate) fn in_own_submit(&self, template: &Template) -> Template {
         let mut bytes = self.session_key.to_le_bytes().to_vec();
         if template.running_max.is_some() || template.start_interval.is_some() {
@@ -184,12 +193,13 @@ impl Client {
         }
     }
 
-    /// Whether the master keeps submits and output directories. Earlier releases do not.
+    /// Returns whether the master stores submits and output directories, which older masters do
+    /// not.
     pub fn stores_submits(&self) -> bool {
         self.identity.version() > LAST_VERSION
     }
 
-    /// Returns the user's submit with this key, with all tasks that the master knows of it.
+    /// Returns the user's submit with this key, including all of its tasks that the master knows.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -218,33 +228,33 @@ impl Client {
         let Some(mut record) = query(key, range).await? else {
             return Ok(None);
         };
-        let mut is_cut = record.runs.len() == BATCH_MAX;
-        while let Some(last) = record.runs.last().filter(|_| is_cut) {
+        let mut has_more = record.runs.len() == BATCH_MAX;
+        while let Some(last) = record.runs.last().filter(|_| has_more) {
             let next = TaskId(last.range().1.0.saturating_add(1));
             let page = query(Some(record.key), (next, range.1)).await?;
             let mut runs = page.map(|page| page.runs).unwrap_or_default();
-            is_cut = runs.len() == BATCH_MAX;
+            has_more = runs.len() == BATCH_MAX;
             runs.retain(|run| run.first >= next);
-            is_cut &= !runs.is_empty();
+            has_more &= !runs.is_empty();
             record.runs.extend(runs);
         }
         Ok(Some(record))
     }
 
-    /// Refuses tasks that a master of an earlier release would not run correctly.
+    /// Returns an error if the tasks need capabilities that an older master lacks.
     fn check_release(&self, template: &Template, tasks: &[TaskBody]) -> Result<(), ClientError> {
         if self.identity.version() >= muster_proto::wire::TENTH_VERSION {
             return Ok(());
         }
-        // A worker either matches directory patterns or fails the task. Checkpoints behave as they
-        // did in the master's release.
-        let has = capabilities_of(self.identity.version())
+        // Count two more capabilities as supported. A worker that cannot match directory patterns
+        // fails the task itself, and checkpoints keep the behaviour of the master's release.
+        let supported = capabilities_of(self.identity.version())
             | Capabilities::DIRECTORY_PATTERNS
             | Capabilities::SNAPSHOTS;
         let needs = tasks.iter().map(TaskBody::needs).chain([template.needs()]);
-        let heaviest = tasks.iter().map(TaskBody::weight).max().unwrap_or(0);
-        let needs = needs.chain([Capabilities::of_weight(template.weight() + heaviest)]);
-        match needs.collect::<Capabilities>().without(has) {
+        let weight_max = tasks.iter().map(TaskBody::weight).max().unwrap_or(0);
+        let needs = needs.chain([Capabilities::of_weight(template.weight() + weight_max)]);
+        match needs.collect::<Capabilities>().without(supported) {
             Capabilities::NONE => Ok(()),
             missing => Err(ClientError::EarlierRelease {
                 address: self.address,
@@ -264,14 +274,14 @@ impl Client {
             ..frame
         };
         let inputs = frame.files();
-        let named = self
+        let uploaded_digests = self
             .files
             .unsubmitted_among(inputs.map(|input| input.file.digest));
         let reply = self.request(frame.into(), |reply| {
             ReplySender::Submitted(sequence, reply)
         });
         let accepted = reply.await?.map_err(ClientError::SubmitRefused)?;
-        self.files.mark_submitted(&named);
+        self.files.mark_submitted(&uploaded_digests);
         Ok(accepted)
     }
 }
@@ -281,15 +291,15 @@ fn split_into_frames(
     template: &Arc<Template>,
     tasks: NewTasks,
 ) -> Result<Vec<Submit>, ClientError> {
-    let empty = || Submit {
+    let new_frame = || Submit {
         template: Arc::clone(template),
         ..Submit::default()
     };
-    let base = template.weight();
-    let mut bytes = base + tasks.begins.as_ref().map_or(0, Vec::len);
+    let template_bytes = template.weight();
+    let mut bytes = template_bytes + tasks.begins.as_ref().map_or(0, Vec::len);
     let first = tasks.begins.map(|note| Submit {
         begins: Some(note),
-        ..empty()
+        ..new_frame()
     });
     let mut frames = Vec::from_iter(first);
     let (mut rows, mut amends) = (tasks.rows.into_iter(), tasks.amends.into_iter());
@@ -301,8 +311,8 @@ fn split_into_frames(
             .last()
             .is_none_or(|frame| frame.tasks.len() == BATCH_MAX || bytes > BODY_BYTES_MAX)
         {
-            frames.push(empty());
-            bytes = base + weight + ROWS_BYTES;
+            frames.push(new_frame());
+            bytes = template_bytes + weight + ROWS_BYTES;
         }
         let last = frames.len() - 1;
         frames[last].tasks.push(task);
@@ -329,10 +339,10 @@ fn add_row(rows: &mut Vec<Rows>, row: u64, digest: u64) {
     }
 }
 
-/// The most bytes that the row of a task, and the task that it amends, take in a frame.
+/// Upper bound on the bytes that a task's `rows` and `amends` entries add to a frame.
 const ROWS_BYTES: usize = 32;
 
-/// Returns the task in which this process runs, if it runs in one.
+/// Returns the Muster task that this process belongs to, if any, from the environment.
 pub(super) fn calling_task() -> Option<CallingTask> {
     let master = MasterId(u64::from_str_radix(&std::env::var("MUSTER_MASTER").ok()?, 16).ok()?);
     let task = TaskId(std::env::var("MUSTER_TASK_ID").ok()?.parse().ok()?);

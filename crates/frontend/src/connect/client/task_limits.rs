@@ -16,7 +16,7 @@ pub struct ExceededLimit {
     advice: &'static str,
 }
 
-/// Checks a task whose inputs are packed.
+/// Checks a task against the limits. Call this after its inputs have been packed into archives.
 ///
 /// # Errors
 /// Returns the first limit that the task exceeds.
@@ -72,9 +72,10 @@ pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), Exceeded
         PREFERRED_MAX,
         advice,
     )?;
-    // A predecessor's output takes more bytes in the frame than the dependency that it replaces.
-    let made = body.dependencies.iter().filter_map(Dependency::input_name);
-    let growth: usize = made.map(|name| name.as_str().len() + 32).sum();
+    // Allow for growth: each dependency is later replaced by the predecessor's output, which takes
+    // more bytes in a frame.
+    let dependency_inputs = body.dependencies.iter().filter_map(Dependency::input_name);
+    let growth: usize = dependency_inputs.map(|name| name.as_str().len() + 32).sum();
     let bytes = template.weight() + body.weight() + growth;
     let advice = "Pass long arguments in a file, or merge in several steps";
     check(
@@ -86,7 +87,7 @@ pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), Exceeded
 }
 
 fn check(
-    what: &str,
+    quantity: &str,
     value: usize,
     limit: usize,
     advice: &'static str,
@@ -94,9 +95,9 @@ fn check(
     if value <= limit {
         return Ok(());
     }
-    let what = what.to_owned();
+    let quantity = quantity.to_owned();
     Err(ExceededLimit {
-        what,
+        what: quantity,
         value,
         limit,
         advice,

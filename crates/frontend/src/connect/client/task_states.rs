@@ -1,4 +1,7 @@
 //! Asks a master which tasks exist, and what their states are.
+//!
+//! A task's *identity* is its number plus the *incarnation* (one start of the master) that issued
+//! it. Unlike the number alone, it stays unique when a master is restored from a backup.
 
 use muster_proto::certificates::PEOPLE;
 use muster_proto::limits::RANGES_MAX;
@@ -24,15 +27,15 @@ impl Client {
         Ok(self.queue_info().await?.numbering)
     }
 
-    /// Checks that the master has capacity for `added` before any of these tasks is sent. Returns
-    /// the task numbers that the master has issued.
+    /// Checks, before any task is sent, that the master's queue can grow by `added`. Returns the
+    /// task numbers that the master has issued.
     ///
     /// # Errors
     /// Fails if the tasks exceed a limit, or the master cannot be reached.
     pub async fn check_room(&self, added: QueueSize) -> Result<Numbering, ClientError> {
         let info = self.queue_info().await?;
-        let room = info.open.check_room(added, info.open_max, &info.numbering);
-        room.map_err(ClientError::SubmitRefused)?;
+        let capacity_check = info.open.check_room(added, info.open_max, &info.numbering);
+        capacity_check.map_err(ClientError::SubmitRefused)?;
         Ok(info.numbering)
     }
 
@@ -49,14 +52,14 @@ impl Client {
             .unwrap_or_default()
     }
 
-    /// Returns the incarnations of a range of tasks that this client has submitted or learned of.
+    /// Splits a range of known tasks by the incarnation that issued them.
     pub fn identify_range(&self, range: TaskRange) -> Vec<IssuedRange> {
         let parts = |numbering: &Numbering| numbering.issued_in(range).collect();
         self.identity.with_numbering(parts).unwrap_or_default()
     }
 
-    /// Makes all later calls fail if the master loses one of `tasks`. Submitted and watched tasks
-    /// need no such call.
+    /// Makes all later calls fail if the master loses any of `tasks`. This is automatic for
+    /// submitted and watched tasks.
     pub fn rely_on(&self, tasks: &TaskSet) {
         self.identity
             .note_named(tasks.ranges().next_back().as_slice());
@@ -72,26 +75,27 @@ impl Client {
         tasks: &TaskSet,
     ) -> Result<Option<Vec<StateRange>>, ClientError> {
         let mut states = Vec::new();
-        let mut rest = remaining(tasks, TaskId(0));
-        while let Some(range) = rest {
+        let mut next_range = remaining(tasks, TaskId(0));
+        while let Some(range) = next_range {
             let reply = self.request(QueryStates { range }.into(), ReplySender::States);
             let Some(page) = reply.await? else {
                 return Ok(None);
             };
-            rest = page
+            next_range = page
                 .last()
                 .and_then(|last| remaining(tasks, last.range.1.max(range.0)));
-            for found in page {
-                for range in tasks.present_in(found.range) {
-                    StateRange { range, ..found }.append_to(&mut states);
+            for entry in page {
+                for range in tasks.present_in(entry.range) {
+                    StateRange { range, ..entry }.append_to(&mut states);
                 }
             }
         }
         Ok(Some(states))
     }
 
-    /// Returns the states of issued `tasks`, in order. At a master of wire version 8 or earlier they
-    /// come from its event log, and all tasks count as own and as delivered.
+    /// Returns the states of `tasks`, in order. For wire version 8 or earlier, the states come from
+    /// the master's event log, and every task is reported as delivered and as belonging to this
+    /// user.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -100,7 +104,7 @@ impl Client {
             return Ok(states);
         }
         let mut states = Vec::new();
-        let mut add = |range, state| {
+        let mut add_states = |range, state| {
             let (is_undelivered, is_own) = (false, true);
             for range in tasks.present_in(range) {
                 StateRange {
@@ -113,21 +117,21 @@ impl Client {
                 .append_to(&mut states);
             }
         };
-        let mut seen = TaskId(0);
-        while let Some((first, last)) = remaining(tasks, seen) {
+        let mut last_seen = TaskId(0);
+        while let Some((first, last)) = remaining(tasks, last_seen) {
             let mut page = self.list_tasks(first, last).await?.unwrap_or_default();
             page.retain(|record| (first..=last).contains(&record.task));
             if page.is_empty() {
-                add((first, last), KnownState::Forgotten);
+                add_states((first, last), KnownState::Forgotten);
                 break;
             }
             for record in page {
-                add(
-                    (TaskId(seen.0 + 1), TaskId(record.task.0 - 1)),
+                add_states(
+                    (TaskId(last_seen.0 + 1), TaskId(record.task.0 - 1)),
                     KnownState::Forgotten,
                 );
-                add((record.task, record.task), known_state(record.state));
-                seen = record.task;
+                add_states((record.task, record.task), known_state(record.state));
+                last_seen = record.task;
             }
         }
         Ok(states)
@@ -140,24 +144,25 @@ impl Client {
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn pending(&self, tasks: &TaskSet) -> Result<Option<TaskSet>, ClientError> {
         let is_pending =
-            |found: &StateRange| found.is_undelivered || found.state == KnownState::Open;
+            |entry: &StateRange| entry.is_undelivered || entry.state == KnownState::Open;
         let states = self.durable_states(tasks).await?;
         Ok(states.map(|states| {
             states
                 .into_iter()
                 .filter(is_pending)
-                .map(|found| found.range)
+                .map(|entry| entry.range)
                 .collect()
         }))
     }
 
-    /// Cancels tasks that others have replaced, waits for their end, and drops their results.
+    /// Cancels superseded tasks, waits until they have stopped, and discards their results.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn discard(&self, tasks: &TaskSet) -> Result<(), ClientError> {
         for ranges in Vec::from_iter(tasks.ranges()).chunks(RANGES_MAX) {
-            // A task in place may write until it has exited, also over the files of its successor.
+            // Wait for the exit, because a task that runs in the user's directory could still
+            // overwrite the files of its replacement.
             self.stop(ranges.to_vec()).await?;
             let tasks: Vec<TaskId> = ranges.iter().copied().flat_map(tasks_of).collect();
             self.mark_delivered(&tasks).await?;
@@ -165,8 +170,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the `tasks` that other people have submitted, if the master is of wire version 8 or
-    /// earlier. Such a master sends an owner everybody's outcomes.
+    /// Returns the `tasks` that other users submitted. Only needed for wire version 8 or earlier,
+    /// where a master sends the project's owner everybody's outcomes. Otherwise the set is empty.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -174,14 +179,14 @@ impl Client {
         &self,
         tasks: &[TaskId],
     ) -> Result<TaskSet, ClientError> {
-        let mut others = TaskSet::default();
+        let mut foreign_tasks = TaskSet::default();
         if self.user.role != Role::User || self.stores_submits() {
-            return Ok(others);
+            return Ok(foreign_tasks);
         }
-        let own_name = (self.user.site == PEOPLE).then_some(self.user.name.as_str());
-        for part in tasks.chunks(EXPLAINS_AT_ONCE_MAX) {
+        let user_name = (self.user.site == PEOPLE).then_some(self.user.name.as_str());
+        for batch in tasks.chunks(EXPLAINS_AT_ONCE_MAX) {
             let mut replies = Vec::new();
-            for task in part {
+            for task in batch {
                 let (sender, reply) = oneshot::channel();
                 let subject = ExplainSubject::Task(*task);
                 let frame = Explain { subject }.into();
@@ -194,12 +199,12 @@ impl Client {
             }
             for (task, reply) in replies {
                 let lines = reply.await.map_err(|_| self.session_error())?;
-                if lines.iter().find_map(|line| line.submitter()) != own_name {
-                    others.insert(task);
+                if lines.iter().find_map(|line| line.submitter()) != user_name {
+                    foreign_tasks.insert(task);
                 }
             }
         }
-        Ok(others)
+        Ok(foreign_tasks)
     }
 
     pub(super) async fn queue_info(&self) -> Result<QueueInfo, ClientError> {
@@ -220,11 +225,11 @@ impl Client {
     }
 }
 
-/// Returns the first and the last of the `tasks` after `seen`.
-fn remaining(tasks: &TaskSet, seen: TaskId) -> Option<TaskRange> {
+/// Returns the smallest range that covers all `tasks` after `last_seen`.
+fn remaining(tasks: &TaskSet, last_seen: TaskId) -> Option<TaskRange> {
     let (_, last) = tasks.ranges().next_back()?;
     let (first, _) = tasks
-        .present_in((TaskId(seen.0.checked_add(1)?), last))
+        .present_in((TaskId(last_seen.0.checked_add(1)?), last))
         .next()?;
     Some((first, last))
 }
@@ -238,5 +243,5 @@ fn known_state(state: TaskState) -> KnownState {
     }
 }
 
-/// The most task history requests in flight at once.
+/// Maximum number of concurrent task history requests.
 const EXPLAINS_AT_ONCE_MAX: usize = 64;

@@ -1,4 +1,7 @@
 //! Writes files atomically into a user's directory, following the user's symbolic links.
+//!
+//! Each file is written under a temporary name and then *published*: flushed and renamed.
+//! `ResultPlaces` picks another name if the file would overwrite a user's edit or another result.
 
 mod direct_outputs;
 mod replaced_access;
@@ -36,11 +39,13 @@ pub struct ResultFile {
     pub task: TaskId,
     /// The file's permissions and time, or `None` to use the defaults for a new file.
     pub attributes: Option<FileAttributes>,
-    /// The path on this host, if the file is a direct output that is in no store.
+    /// The local path, if the file is a direct output: a local worker left it on this host instead
+    /// of sending it to the master.
     pub direct_path: Option<PathBuf>,
 }
 
-/// A directory for downloaded files. Its own path and the links in it are the user's, and are followed.
+/// A directory for downloaded files. Symbolic links in its path and inside it are followed, because
+/// the user controls them.
 #[derive(Debug)]
 pub(crate) struct DownloadDir {
     path: PathBuf,
@@ -79,7 +84,7 @@ pub(crate) struct TempFile {
 enum WrittenContents {
     /// The bytes are hashed as they are written.
     Hashed(Box<blake3::Hasher>),
-    /// The file was renamed. A worker has hashed it.
+    /// The file was moved here, and has the digest that the worker computed.
     Moved(Digest),
 }
 
@@ -134,9 +139,9 @@ impl DownloadDir {
     /// Creates a file under a temporary name, and its directories if missing.
     pub(crate) fn create_file(&self, file: &ResultFile) -> io::Result<TempFile> {
         let name = &file.target.name;
-        let (dir, last) = self.locate(name)?;
-        let default = if file.target.executable { 0o777 } else { 0o666 };
-        let (temp, temp_name) = create_temp_file(&dir, default)?;
+        let (dir, file_name) = self.locate(name)?;
+        let default_mode = if file.target.executable { 0o777 } else { 0o666 };
+        let (temp, temp_name) = create_temp_file(&dir, default_mode)?;
         Ok(TempFile {
             dir: dir.into(),
             durability: self.durability,
@@ -145,7 +150,7 @@ impl DownloadDir {
             is_renamed: AtomicBool::new(false),
             is_flushed: false,
             is_kept: false,
-            name: last,
+            name: file_name,
             contents: WrittenContents::Hashed(Box::default()),
             origin: None,
             bytes: 0,
@@ -156,8 +161,9 @@ impl DownloadDir {
         })
     }
 
-    /// Looks up the names of files that are about to be written. The kernel locks a directory while a file
-    /// is created in it, so later look-ups on a file server could not overlap.
+    /// On a network file system, warms the kernel's cache by looking up the target names in
+    /// parallel. Later lookups would run one at a time, because creating a file locks its
+    /// directory.
     pub(crate) fn look_up<'a>(&self, files: impl Iterator<Item = &'a ResultFile>) {
         if self.is_remote {
             let paths = Vec::from_iter(files.map(|file| path_of(&file.target.name)));
@@ -167,8 +173,8 @@ impl DownloadDir {
         }
     }
 
-    /// Flushes a complete file on a file server, while other threads wait for the directory's lock. A local
-    /// disk is faster if [`publish_all`] syncs all files together.
+    /// On a network file system, flushes a complete file now, while other threads wait for the
+    /// directory lock. On a local disk it is faster to let [`publish_all`] sync all files together.
     pub(crate) fn flush_early(&self, mut file: TempFile) -> io::Result<TempFile> {
         if self.is_remote {
             publish::flush(&file.file, self.durability)?;
@@ -177,8 +183,8 @@ impl DownloadDir {
         Ok(file)
     }
 
-    /// Closes published files. On a file server, this also refreshes the kernel's copy of their attributes,
-    /// which the run's record reads next, one file after the other.
+    /// Closes published files. On a network file system, also refreshes their cached attributes in
+    /// parallel, because the run record then reads them sequentially.
     pub(crate) fn close(&self, files: Vec<TempFile>) {
         if self.is_remote {
             parallel_files::consume(files, |file| {
@@ -189,7 +195,7 @@ impl DownloadDir {
         }
     }
 
-    /// Creates a directory that a task has made.
+    /// Creates a directory that is part of a task's output.
     pub(crate) fn create_directory(
         &self,
         name: &RelPath,
@@ -203,8 +209,8 @@ impl DownloadDir {
         Ok(())
     }
 
-    /// Creates a symbolic link that a task has made. Later results may be written through it, so it must not lead out of
-    /// this directory.
+    /// Creates a symbolic link that is part of a task's output. Later results may be written
+    /// through the link, so it must not point outside this directory.
     pub(crate) fn create_link(
         &self,
         name: &RelPath,
@@ -214,25 +220,25 @@ impl DownloadDir {
         if !stays_inside(name, target) {
             return Err(io::Error::other("it leads out of the directory"));
         }
-        let (parent, last) = name
+        let (parent, file_name) = name
             .as_str()
             .rsplit_once('/')
             .unwrap_or(("", name.as_str()));
         let dir = self.open_parents(parent)?;
-        let last = os_text::decode(last);
-        if rustix::fs::readlinkat(&dir, &*last, Vec::new())
-            .is_ok_and(|found| found.as_bytes() == target)
+        let file_name = os_text::decode(file_name);
+        if rustix::fs::readlinkat(&dir, &*file_name, Vec::new())
+            .is_ok_and(|existing_target| existing_target.as_bytes() == target)
         {
             return Ok(());
         }
         let path = self.path.join(path_of(name));
         let digest = Digest(*blake3::hash(target).as_bytes());
-        let last = self
+        let file_name = self
             .places
-            .choose(dir.as_fd(), &last, &path, task, digest)?;
+            .choose(dir.as_fd(), &file_name, &path, task, digest)?;
         let temp_name = random_name();
         rustix::fs::symlinkat(target, &dir, &temp_name)?;
-        let renamed = renameat(&dir, &temp_name, &dir, &*last);
+        let renamed = renameat(&dir, &temp_name, &dir, &*file_name);
         if renamed.is_err() {
             unlinkat(&dir, &temp_name, AtFlags::empty())?;
         }
@@ -252,15 +258,15 @@ impl DownloadDir {
     /// Returns the directory and name under which a file is written, following the user's symbolic
     /// links.
     fn locate(&self, name: &RelPath) -> io::Result<(OwnedFd, OsString)> {
-        let (parent, last) = name
+        let (parent, file_name) = name
             .as_str()
             .rsplit_once('/')
             .unwrap_or(("", name.as_str()));
         let mut dir = self.open_parents(parent)?;
-        let mut last = OsString::from_vec(os_text::decode(last).into_owned());
+        let mut file_name = OsString::from_vec(os_text::decode(file_name).into_owned());
         for _ in 0..LINKS_MAX {
-            let Ok(target) = rustix::fs::readlinkat(&dir, &last, Vec::new()) else {
-                return Ok((dir, last));
+            let Ok(target) = rustix::fs::readlinkat(&dir, &file_name, Vec::new()) else {
+                return Ok((dir, file_name));
             };
             let target = PathBuf::from(OsString::from_vec(target.into_bytes()));
             let (Some(parent), Some(name)) = (target.parent(), target.file_name()) else {
@@ -269,7 +275,7 @@ impl DownloadDir {
             if !parent.as_os_str().is_empty() {
                 dir = open_directory(dir.as_fd(), parent.as_os_str())?;
             }
-            last = name.to_owned();
+            file_name = name.to_owned();
         }
         Err(Errno::LOOP.into())
     }
@@ -295,7 +301,7 @@ impl DownloadDir {
 }
 
 impl TempFile {
-    /// Appends `bytes`. Long runs of zeros become holes.
+    /// Appends `bytes`, seeking over long runs of zeros to make the file sparse.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         if let WrittenContents::Hashed(hasher) = &mut self.contents {
             hasher.update(bytes);
@@ -328,21 +334,22 @@ impl TempFile {
         {
             self.file.set_len(self.bytes)?;
         }
-        let there = rustix::fs::statat(&self.dir, &self.name, AtFlags::SYMLINK_NOFOLLOW).ok();
+        let existing = rustix::fs::statat(&self.dir, &self.name, AtFlags::SYMLINK_NOFOLLOW).ok();
         if let Some(attributes) = self.attributes {
-            let before = there.map(|there| self.keep_access(&there));
-            self.set_attributes(attributes, before)?;
+            let previous_mode = existing.map(|existing| self.keep_access(&existing));
+            self.set_attributes(attributes, previous_mode)?;
         }
         Ok(self)
     }
 
-    /// Sets permissions and time. A file that was there before keeps its permissions unless the task has set others.
-    fn set_attributes(&self, attributes: FileAttributes, before: Option<u32>) -> io::Result<()> {
-        let mode = match before {
+    /// Sets the permissions and modification time. Keeps `previous_mode`, the mode of the replaced file,
+    /// unless the task set a non-default mode.
+    fn set_attributes(&self, attributes: FileAttributes, previous_mode: Option<u32>) -> io::Result<()> {
+        let mode = match previous_mode {
             _ if !has_default_mode(attributes) => Some(u32::from(attributes.mode)),
             // Add an execute bit for each read bit.
-            Some(before) if attributes.is_executable() => Some(before | (before & 0o444) >> 2),
-            before => before,
+            Some(previous_mode) if attributes.is_executable() => Some(previous_mode | (previous_mode & 0o444) >> 2),
+            previous_mode => previous_mode,
         };
         if let Some(mode) = mode {
             rustix::fs::fchmod(&self.file, Mode::from_raw_mode(mode))?;
@@ -403,23 +410,23 @@ pub(crate) fn publish_all(files: &[TempFile]) -> Vec<io::Result<()>> {
 /// Returns the prefix of `files` to publish together. A batch is limited in files and bytes, and
 /// ends before a file whose path is below an earlier file's path.
 pub(super) fn next_batch(files: &[ResultFile]) -> &[ResultFile] {
-    let is_apart = |(at, file): &(usize, &ResultFile)| {
-        files[..*at]
+    let is_not_nested = |(index, file): &(usize, &ResultFile)| {
+        files[..*index]
             .iter()
             .all(|earlier| file.target.name.below(&earlier.target.name).is_none())
     };
     let mut bytes = 0_u64;
-    let has_room = |(_, file): &(usize, &ResultFile)| {
-        let before = bytes;
+    let fits_in_batch = |(_, file): &(usize, &ResultFile)| {
+        let bytes_before = bytes;
         bytes = bytes.saturating_add(file.bytes());
-        before < BATCH_BYTES
+        bytes_before < BATCH_BYTES
     };
     &files[..files
         .iter()
         .enumerate()
         .take(BATCH_FILES_MAX)
-        .take_while(is_apart)
-        .take_while(has_room)
+        .take_while(is_not_nested)
+        .take_while(fits_in_batch)
         .count()]
 }
 
@@ -438,7 +445,7 @@ impl Drop for TempFile {
     }
 }
 
-/// Returns the path of a name as the file system has it.
+/// Decodes a `RelPath` into a file system path.
 pub(crate) fn path_of(name: &RelPath) -> PathBuf {
     OsString::from_vec(name.as_bytes().into_owned()).into()
 }
@@ -472,23 +479,24 @@ fn create_temp_file(dir: &OwnedFd, permissions: u32) -> io::Result<(File, String
         let name = random_name();
         match openat(dir, &name, flags, Mode::from_raw_mode(permissions)) {
             Ok(file) => return Ok((file.into(), name)),
-            // The name is taken.
+            // Retry with another name.
             Err(Errno::EXIST) => {}
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-/// Returns a temporary name. It is random, so that no result can be named to replace a temporary file.
+/// Returns a random temporary name, so that a task cannot name its output to overwrite a temporary
+/// file.
 fn random_name() -> String {
     let random = RandomState::new().hash_one(process::id());
     format!(".muster-{random:016x}.part")
 }
 
-/// The most files that are synced together. Each holds two file descriptors until then.
+/// Maximum number of files synced together. Each holds two file descriptors until the sync.
 pub(crate) const BATCH_FILES_MAX: usize = 32;
 
-/// The size at which a batch ends. Until then, the files that it replaces also use disk space.
+/// Size limit of a batch. The old and new files both use disk space until the batch is published.
 const BATCH_BYTES: u64 = 8 << 20;
 
 /// The longest chain of symbolic links to follow, as in the kernel.
@@ -606,10 +614,10 @@ mod tests {
         fs::create_dir_all(&scratch).expect("a directory");
         symlink("../scratch/file", root.join("file")).expect("a link");
         symlink(&scratch, root.join("dir")).expect("a link");
-        for (name, found) in [("file", "file"), ("dir/other", "other")] {
+        for (name, target_name) in [("file", "file"), ("dir/other", "other")] {
             let placed = place(&root, name, b"new", false).expect("placed");
             assert_eq!(placed, WriteResult::Written);
-            assert_eq!(fs::read(scratch.join(found)).expect("a file"), b"new");
+            assert_eq!(fs::read(scratch.join(target_name)).expect("a file"), b"new");
         }
         assert!(root.join("file").is_symlink() && root.join("dir").is_symlink());
     }
@@ -658,11 +666,12 @@ mod tests {
         place(3, "log", "one");
         assert_eq!((read("log"), read("log.t2")), ("one".into(), "two".into()));
         assert!(!dir.path().join("log.t3").exists(), "the same contents");
-        // The clock of the file system ticks every few milliseconds.
+        // Write until the timestamp advances, because the file system's clock only ticks every few
+        // milliseconds.
         let edit = || {
             fs::write(dir.path().join("mine"), "edited").expect("a file");
-            let found = fs::metadata(dir.path().join("mine")).expect("a file");
-            (found.ctime(), found.ctime_nsec())
+            let metadata = fs::metadata(dir.path().join("mine")).expect("a file");
+            (metadata.ctime(), metadata.ctime_nsec())
         };
         let before = edit();
         while edit() == before {}
@@ -681,9 +690,9 @@ mod tests {
         let mut bytes = vec![0; 4 << 20];
         bytes[2 << 20] = 1;
         place(dir.path(), "sparse", &bytes, false).expect("placed");
-        let found = fs::metadata(dir.path().join("sparse")).expect("a file");
-        assert_eq!(found.len(), bytes.len() as u64);
-        assert!(found.blocks() * 512 < 1 << 20, "{} blocks", found.blocks());
+        let metadata = fs::metadata(dir.path().join("sparse")).expect("a file");
+        assert_eq!(metadata.len(), bytes.len() as u64);
+        assert!(metadata.blocks() * 512 < 1 << 20, "{} blocks", metadata.blocks());
         assert_eq!(fs::read(dir.path().join("sparse")).expect("a file"), bytes);
     }
 }

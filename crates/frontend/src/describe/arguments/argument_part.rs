@@ -50,22 +50,23 @@ impl ArgumentPart {
         found.unwrap_or((text, ArgumentPart::Whole))
     }
 
-    /// Returns this part of an argument that was `given` as a path, and is `value` in the sandbox.
+    /// Like `of`, for a path that the user typed as `typed_path` but that is called `value` in the
+    /// task's sandbox.
     ///
-    /// An edit reads the given path. If it only changes the name, the result is beside the
-    /// argument in the sandbox too.
-    pub(super) fn of_renamed(&self, value: &str, given: &str) -> String {
-        let inside = self.of(value);
+    /// Edits apply to the typed path. If an edit changes only the file name, the result is placed
+    /// next to `value` in the sandbox.
+    pub(super) fn of_renamed(&self, value: &str, typed_path: &str) -> String {
+        let sandbox_part = self.of(value);
         let ArgumentPart::Edited(edit) = self else {
-            return inside;
+            return sandbox_part;
         };
-        let as_typed = edit.apply(given);
-        let is_beside = match given.strip_suffix(value) {
-            Some(directory) => as_typed.strip_prefix(directory) == Some(&inside),
-            // The value leads to an absolute path from the current directory.
-            None => as_typed.starts_with('/') && inside.ends_with(&as_typed),
+        let typed_part = edit.apply(typed_path);
+        let is_in_same_directory = match typed_path.strip_suffix(value) {
+            Some(directory) => typed_part.strip_prefix(directory) == Some(&sandbox_part),
+            // The user typed an absolute path, and `value` is its relative form.
+            None => typed_part.starts_with('/') && sandbox_part.ends_with(&typed_part),
         };
-        if is_beside { inside } else { as_typed }
+        if is_in_same_directory { sandbox_part } else { typed_part }
     }
 
     /// Returns this part of `value`.
@@ -76,7 +77,8 @@ impl ArgumentPart {
             ArgumentPart::Base => base,
             ArgumentPart::BaseStem(count) => &base[..base.len() - extensions(base, *count).len()],
             ArgumentPart::Stem(count) => &value[..value.len() - extensions(base, *count).len()],
-            // GNU parallel finds a single extension also in the name of a directory.
+            // GNU parallel's `{+.}` searches the whole path for the last dot, including directory
+            // names.
             ArgumentPart::Extensions(1) => value.rsplit_once('.').unwrap_or_default().1,
             ArgumentPart::Extensions(count) => {
                 extensions(base, *count).get(1..).unwrap_or_default()
@@ -89,10 +91,11 @@ impl ArgumentPart {
     }
 }
 
-/// Returns the last `count` extensions of a name with their dots; nothing if it has fewer.
+/// Returns the last `count` extensions of `base` with their dots, or an empty string if it has
+/// fewer.
 fn extensions(base: &str, count: usize) -> &str {
     let dot = base.rmatch_indices('.').nth(count - 1);
-    dot.map_or("", |(at, _)| &base[at..])
+    dot.map_or("", |(offset, _)| &base[offset..])
 }
 
 fn dirname(path: &str) -> &str {

@@ -1,4 +1,5 @@
-//! Finds the words of a script that use its own variables, as in `s={}; cat $s.fq`.
+//! Expands the variables that a shell script sets itself, as in `s={}; cat $s.fq`, to find the
+//! files that it reads.
 //!
 //! A variable's value is known if an assignment or a `for` loop sets it to known words. The result
 //! only decides which files are uploaded, so branches are ignored.
@@ -8,7 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 use super::script::{Script, Word, WordPart};
 use super::script_words::{CommandWord, expand, text_of};
 
-/// The parts of a word, without placeholders and variables.
+/// A shell word after its placeholders and variables have been substituted.
 type Value = Vec<WordPart>;
 
 /// Expands the words that use known variables. `values` holds the values of each placeholder.
@@ -21,14 +22,15 @@ pub(super) fn assigned_words(script: &Script, values: &[Vec<String>]) -> Vec<Com
 pub(super) struct ComputedWords {
     /// The words whose parts are all known.
     words: Vec<CommandWord>,
-    /// The other wildcards and tested files, with a star for each unknown part. A program reports
-    /// no error if such a file is missing.
+    /// Globs and operands of file tests (`-f`) that could not be fully expanded, with `*` for each
+    /// unknown part. They matter because a missing file causes no error there.
     pub unknown_patterns: Vec<String>,
     /// The variables that are used before the script sets them.
     pub unassigned: BTreeSet<String>,
 }
 
-/// Reads the computed words of a script. `values` holds the values of each placeholder.
+/// Evaluates the words that contain variables or command substitutions. `values` holds the values
+/// of each placeholder.
 pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> ComputedWords {
     let mut computed = ComputedWords::default();
     if !script.words.iter().any(|word| word.is_computed) {
@@ -40,14 +42,14 @@ pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> Computed
         known: HashMap::from([("PWD".to_owned(), vec![quoted(".")])]),
     };
     let mut loop_variable = None;
-    let literal = |at: Option<usize>| script.words.get(at?)?.literal();
-    for (at, word) in script.words.iter().enumerate() {
-        let filled = variables.fill(word, &[]);
-        let is_tested = matches!(
-            literal(at.checked_sub(1)).as_deref(),
+    let literal = |index: Option<usize>| script.words.get(index?)?.literal();
+    for (index, word) in script.words.iter().enumerate() {
+        let expansions = variables.fill(word, &[]);
+        let is_file_test_operand = matches!(
+            literal(index.checked_sub(1)).as_deref(),
             Some("-f" | "-e" | "-s" | "-r")
         );
-        if filled.is_empty() && word.is_computed && (is_tested || word.parts.contains(&STAR)) {
+        if expansions.is_empty() && word.is_computed && (is_file_test_operand || word.parts.contains(&STAR)) {
             computed.unknown_patterns.extend(variables.pattern_of(word));
         }
         if word.is_computed {
@@ -57,14 +59,14 @@ pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> Computed
                 ..*word
             };
             computed.words.extend(
-                filled
+                expansions
                     .iter()
                     .flat_map(|parts| expand(&to_word(parts), script, &[])),
             );
         }
         match (word.literal().as_deref(), &loop_variable) {
-            (Some("in"), None) if literal(at.checked_sub(2)).as_deref() == Some("for") => {
-                loop_variable = literal(at.checked_sub(1));
+            (Some("in"), None) if literal(index.checked_sub(2)).as_deref() == Some("for") => {
+                loop_variable = literal(index.checked_sub(1));
                 variables
                     .known
                     .extend(loop_variable.clone().zip(Some(Vec::new())));
@@ -74,8 +76,8 @@ pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> Computed
                 .known
                 .entry(name.clone())
                 .or_default()
-                .extend(filled),
-            (_, None) => variables.assign(word, filled),
+                .extend(expansions),
+            (_, None) => variables.assign(word, expansions),
         }
     }
     computed.unassigned = variables.unassigned;
@@ -90,11 +92,11 @@ struct KnownVariables<'a> {
 }
 
 impl KnownVariables<'_> {
-    /// Notes the values of a variable, if `word` assigns one.
-    fn assign(&mut self, word: &Word, filled: Vec<Value>) {
+    /// Records the values of a variable if `word` is an assignment.
+    fn assign(&mut self, word: &Word, expansions: Vec<Value>) {
         let length = name_length(&word.parts);
         if length > 0 && word.parts.get(length) == Some(&WordPart::Bare('=')) {
-            let values = filled.into_iter().map(|parts| parts[length + 1..].to_vec());
+            let values = expansions.into_iter().map(|parts| parts[length + 1..].to_vec());
             self.known
                 .insert(text_of(&word.parts[..length]), values.collect());
         }
@@ -115,13 +117,14 @@ impl KnownVariables<'_> {
         is_path.then(|| text.replace("**", "*"))
     }
 
-    /// Returns the values that a word takes, if an unknown variable has the values `unknown`.
-    fn fill(&mut self, word: &Word, unknown: &[Value]) -> Vec<Value> {
+    /// Returns all expansions of `word`, substituting `fallback` for variables whose value is not
+    /// known.
+    fn fill(&mut self, word: &Word, fallback: &[Value]) -> Vec<Value> {
         if word.is_computed && !word.parts.contains(&DOLLAR) {
-            // The word contains a command substitution.
+            // The word contains a command substitution, which cannot be evaluated.
             return Vec::new();
         }
-        let (mut filled, mut rest) = (vec![Value::new()], &word.parts[..]);
+        let (mut expansions, mut rest) = (vec![Value::new()], &word.parts[..]);
         while let Some((first, after)) = rest.split_first() {
             rest = after;
             let choices = match *first {
@@ -129,40 +132,40 @@ impl KnownVariables<'_> {
                     let values = Some(self.read_variable(&mut rest));
                     values
                         .filter(|values| !values.is_empty())
-                        .unwrap_or_else(|| unknown.to_vec())
+                        .unwrap_or_else(|| fallback.to_vec())
                 }
                 WordPart::Placeholder(index) => {
                     let values = self.values.get(index).into_iter().flatten();
                     values.map(|value| quoted(value)).collect()
                 }
                 WordPart::Bare(_) | WordPart::Quoted(_) => {
-                    filled.iter_mut().for_each(|parts| parts.push(*first));
+                    expansions.iter_mut().for_each(|parts| parts.push(*first));
                     continue;
                 }
             };
-            let joined = filled.iter().flat_map(|start| {
+            let joined = expansions.iter().flat_map(|start| {
                 choices
                     .iter()
                     .map(move |choice| [&start[..], choice].concat())
             });
-            filled = joined
+            expansions = joined
                 .filter(|parts| parts.len() <= PARTS_MAX)
                 .take(VALUES_MAX)
                 .collect();
         }
-        filled
+        expansions
     }
 
     /// Reads `name` or `{name...}` after a `$`, and returns the variable's values.
     fn read_variable(&mut self, rest: &mut &[WordPart]) -> Vec<Value> {
-        let is = |part: &WordPart, text| text_of(&[*part]) == text;
-        let close = rest.iter().position(|part| is(part, "}"));
-        let inside;
-        (inside, *rest) = match close.filter(|_| is(&rest[0], "{")) {
+        let part_equals = |part: &WordPart, text| text_of(&[*part]) == text;
+        let close = rest.iter().position(|part| part_equals(part, "}"));
+        let expression;
+        (expression, *rest) = match close.filter(|_| part_equals(&rest[0], "{")) {
             Some(close) => (&rest[1..close], &rest[close + 1..]),
             None => rest.split_at(name_length(rest)),
         };
-        let (name, operation) = inside.split_at(name_length(inside));
+        let (name, operation) = expression.split_at(name_length(expression));
         if !self.known.contains_key(&text_of(name)) {
             self.unassigned.insert(text_of(name));
         }
@@ -173,8 +176,8 @@ impl KnownVariables<'_> {
     }
 }
 
-/// Applies `/a/b`, `%suffix`, `#prefix` or their doubled forms. Of wildcards, a star at the inner
-/// end of a suffix or prefix is understood, as in `%.*` and `##*/`.
+/// Applies the shell parameter expansion `/a/b`, `%suffix` or `#prefix`, or its doubled form. The
+/// only supported wildcard is a `*` that ends a suffix or starts a prefix, as in `%.*` and `##*/`.
 fn apply(operation: &str, value: &Value) -> Option<Value> {
     let Some(operator) = operation.chars().next() else {
         return Some(value.clone());
@@ -184,11 +187,11 @@ fn apply(operation: &str, value: &Value) -> Option<Value> {
         Some(operand) => (true, operand),
         None => (false, operand),
     };
-    let split = |at: &str, is_last: bool| {
+    let split = |delimiter: &str, is_last: bool| {
         if is_last {
-            text.rsplit_once(at)
+            text.rsplit_once(delimiter)
         } else {
-            text.split_once(at)
+            text.split_once(delimiter)
         }
     };
     let result = match (
@@ -206,7 +209,7 @@ fn apply(operation: &str, value: &Value) -> Option<Value> {
         ('#', _, None) => text.strip_prefix(operand).unwrap_or(&text),
         _ => return None,
     };
-    // The values of a loop over a wildcard stay wildcards.
+    // If the value came from a loop over a glob, leave it unquoted so that it is still a glob.
     Some(if value.contains(&WordPart::Bare('*')) {
         result.chars().map(WordPart::Bare).collect()
     } else {
@@ -218,22 +221,22 @@ fn quoted(text: &str) -> Value {
     text.chars().map(WordPart::Quoted).collect()
 }
 
-/// Returns the length of the name of a variable at the start of `parts`.
+/// Returns the length of the variable name at the start of `parts`.
 fn name_length(parts: &[WordPart]) -> usize {
-    let is_of_name = |part: &&WordPart| match part {
+    let is_name_character = |part: &&WordPart| match part {
         WordPart::Bare(letter) | WordPart::Quoted(letter) => {
             letter.is_ascii_alphanumeric() || *letter == '_'
         }
         WordPart::Placeholder(_) => false,
     };
-    parts.iter().take_while(is_of_name).count()
+    parts.iter().take_while(is_name_character).count()
 }
 
 const DOLLAR: WordPart = WordPart::Quoted('$');
 const STAR: WordPart = WordPart::Bare('*');
 /// The maximum number of values of one word. Files named by further values are not uploaded.
 const VALUES_MAX: usize = 1_000;
-/// The most characters in a value. A longer value cannot be a path.
+/// Maximum number of characters in a value. A longer value cannot be a path.
 const PARTS_MAX: usize = 4_096;
 
 #[cfg(test)]
@@ -268,16 +271,16 @@ mod tests {
                 } else {
                     format!("{start}; {print}")
                 };
-                let printed = Command::new("bash").args(["-c", &line]).output().unwrap();
+                let output = Command::new("bash").args(["-c", &line]).output().unwrap();
                 let script = Script::read(&Vec::from_iter(line.chars().map(Token::Character)));
 
-                let found = assigned_words(&script, &[])
+                let actual = assigned_words(&script, &[])
                     .into_iter()
                     .map(|word| word.text);
 
-                let found = Vec::from_iter(found.filter(|word| !word.starts_with("v=")));
-                let wanted = String::from_utf8(printed.stdout).unwrap();
-                assert_eq!(found, Vec::from_iter(wanted.lines()), "{line}");
+                let actual = Vec::from_iter(actual.filter(|word| !word.starts_with("v=")));
+                let expected = String::from_utf8(output.stdout).unwrap();
+                assert_eq!(actual, Vec::from_iter(expected.lines()), "{line}");
             }
         }
     }

@@ -1,4 +1,7 @@
-//! Classifies a pair of braces as a placeholder, as another language's syntax, or as ambiguous.
+//! Classifies a pair of braces in a command as a placeholder, as another language's syntax, or as
+//! ambiguous.
+//!
+//! Placeholders follow GNU parallel, including the extra forms that its `--plus` option enables.
 
 use std::sync::Arc;
 
@@ -15,37 +18,37 @@ pub(super) enum Braces {
     Text,
 }
 
-/// The way in which braces that stay text resemble a placeholder.
+/// Why braces that are kept as text may have been meant as a placeholder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Doubt {
     /// `{= =}` with Perl code other than substitutions.
     Perl,
-    /// A form of `--plus` that Muster lacks, or whose pattern it cannot compile.
+    /// A `--plus` placeholder that Muster does not support, or whose pattern it cannot compile.
     UnsupportedForm,
-    /// A form of `--plus`, without that option.
+    /// A `--plus` placeholder, but `--plus` was not given.
     NeedsPlus,
-    /// A position that no argument has.
+    /// An argument position that is out of range.
     Position,
-    /// A name that no column has, without a suffix such as `/.`.
+    /// An unknown column name, stored without any suffix such as `/.`.
     Name(String),
     /// A valid argument position directly after a character class, as in `[0-9]{2}`.
     Repetition,
     /// `${name}`, where the column with this index has exactly that name.
     Variable(usize),
-    /// `{name:.2f}`, where a column has that name.
+    /// A column name with a Python-style format, as in `{name:.2f}`.
     Format,
 }
 
-/// Reads the braces with which `text` begins, and returns their meaning and their length in bytes.
-/// `before` is the text that precedes them, back to the last placeholder.
+/// Parses the braces at the start of `text`, and returns their meaning and length in bytes.
+/// `before` is the text since the previous placeholder.
 pub(super) fn read(before: &str, text: &str, sources: &ArgumentSources) -> (Braces, usize) {
-    if let Some((inside, _)) = text
+    if let Some((content, _)) = text
         .strip_prefix("{=")
         .and_then(|rest| rest.split_once("=}"))
     {
-        return (read_expression(inside, sources), inside.len() + 4);
+        return (read_expression(content, sources), content.len() + 4);
     }
-    let Some(end) = text[1..].find(['{', '}']).map(|at| at + 1) else {
+    let Some(end) = text[1..].find(['{', '}']).map(|index| index + 1) else {
         return (Braces::Text, 1);
     };
     if text[end..].starts_with('{') {
@@ -58,7 +61,7 @@ pub(super) fn read(before: &str, text: &str, sources: &ArgumentSources) -> (Brac
 fn read_expression(text: &str, sources: &ArgumentSources) -> Braces {
     let (name, rest) = text.split_once(' ').unwrap_or((text, ""));
     let (position, perl) = match sources.find(name) {
-        Some(at) => (Some(Position::At(at)), rest),
+        Some(index) => (Some(Position::At(index)), rest),
         None => {
             let (number, rest) = split_number(text);
             (find_position(number, sources), rest)
@@ -71,61 +74,63 @@ fn read_expression(text: &str, sources: &ArgumentSources) -> Braces {
     }
 }
 
-fn read_plain(before: &str, inside: &str, sources: &ArgumentSources) -> Braces {
+fn read_plain(before: &str, content: &str, sources: &ArgumentSources) -> Braces {
     let argument = |position, part| Braces::Placeholder(Placeholder::Argument(position, part));
-    let (name, part) = ArgumentPart::split(inside);
+    let (name, part) = ArgumentPart::split(content);
     let is_position = split_number(name).1.is_empty();
-    match inside {
+    match content {
         "#" => return Braces::Placeholder(Placeholder::Number { digits: 1 }),
         "%" => return Braces::Placeholder(Placeholder::Slot),
         _ => {}
     }
-    // `${}` and `${1}` are filled, as in `awk '{print ${}}'`. A name is a variable of the shell.
+    // `${name}` is a shell variable. `${}` and `${1}` are still placeholders, as in `awk '{print
+    // ${}}'`.
     if before.ends_with('$') && !is_position {
-        let column = sources.find(inside);
-        let column = column.filter(|at| sources.name_of(*at) == Some(inside));
-        return column.map_or(Braces::Text, |at| Braces::Doubtful(Doubt::Variable(at)));
+        let column = sources.find(content);
+        let column = column.filter(|index| sources.name_of(*index) == Some(content));
+        return column.map_or(Braces::Text, |index| Braces::Doubtful(Doubt::Variable(index)));
     }
-    // A column may be called `a.b` or `2020`, so its whole name comes first.
-    if let Some(at) = sources.find(inside) {
-        return argument(Position::At(at), ArgumentPart::Whole);
+    // Try the whole text as a column name first, because a column may be called `a.b` or `2020`.
+    if let Some(index) = sources.find(content) {
+        return argument(Position::At(index), ArgumentPart::Whole);
     }
-    if let Some(at) = sources.find(name) {
-        return argument(Position::At(at), part);
+    if let Some(index) = sources.find(name) {
+        return argument(Position::At(index), part);
     }
     if !is_position {
-        return read_plus(inside, sources).unwrap_or_else(|| read_name(before, name, sources));
+        return read_plus(content, sources).unwrap_or_else(|| read_name(before, name, sources));
     }
-    let is_count = !inside.is_empty() && inside.bytes().all(|byte| byte.is_ascii_digit());
+    let is_count = !content.is_empty() && content.bytes().all(|byte| byte.is_ascii_digit());
     match find_position(name, sources) {
         Some(_) if is_count && ends_with_class(before) => Braces::Doubtful(Doubt::Repetition),
         Some(position) => argument(position, part),
-        None if is_count && is_repetition(before, inside, sources) => Braces::Text,
+        None if is_count && is_repetition(before, content, sources) => Braces::Text,
         None => Braces::Doubtful(Doubt::Position),
     }
 }
 
-/// Reads a form of `--plus`; `None` if the text has no such form.
-fn read_plus(inside: &str, sources: &ArgumentSources) -> Option<Braces> {
+/// Parses a `--plus` placeholder, or returns `None` if the text is not one.
+fn read_plus(content: &str, sources: &ArgumentSources) -> Option<Braces> {
     const UNSUPPORTED: [&str; 8] = [
         "choose_k", "uniq", "0%", "slot", "host", "sshlogin", "hgrp", "agrp",
     ];
-    let (number, form) = split_number(inside);
+    let (number, form) = split_number(content);
     if !sources.has_plus() {
-        // Braces that begin with a comma or a colon are common in shells and in Python.
+        // Do not flag braces that begin with a comma or colon, which are common in shell and Python
+        // code.
         let is_form = form.starts_with(['%', '#', '/']) && !form.contains(char::is_whitespace);
         let is_form =
-            is_form && (Edit::parse_plus(form).is_some() || ["##", "0#"].contains(&inside));
+            is_form && (Edit::parse_plus(form).is_some() || ["##", "0#"].contains(&content));
         return is_form.then_some(Braces::Doubtful(Doubt::NeedsPlus));
     }
     let total = sources.unselected_len();
-    Some(match inside {
+    Some(match content {
         "##" => Braces::Placeholder(Placeholder::Total(total)),
         "0#" => Braces::Placeholder(Placeholder::Number {
             digits: total.to_string().len(),
         }),
-        _ if UNSUPPORTED.contains(&inside) => Braces::Doubtful(Doubt::UnsupportedForm),
-        // `{1,2}` is an expansion of the shell, or a repetition in a pattern.
+        _ if UNSUPPORTED.contains(&content) => Braces::Doubtful(Doubt::UnsupportedForm),
+        // `{1,2}` is a shell brace expansion or a regex repetition, not a placeholder.
         _ if !number.is_empty() && form.starts_with(',') => return None,
         _ => match (find_position(number, sources), Edit::parse_plus(form)) {
             (Some(position), Some(edit)) => edited(position, edit),
@@ -138,7 +143,7 @@ fn read_plus(inside: &str, sources: &ArgumentSources) -> Option<Braces> {
     })
 }
 
-/// Reads braces that no source fills, and that may have been meant to name a column.
+/// Decides whether braces that match no column look like a mistyped column name.
 fn read_name(before: &str, name: &str, sources: &ArgumentSources) -> Braces {
     /// Statements that form a complete awk program, as in `{print}`.
     const STATEMENTS: [&str; 5] = ["print", "next", "exit", "getline", "nextfile"];
@@ -157,10 +162,10 @@ fn read_name(before: &str, name: &str, sources: &ArgumentSources) -> Braces {
         && !STATEMENTS.contains(&name.split(' ').next().unwrap_or_default());
     // curl has `%{name}`, git has `@{name}` and `^{name}`, and TeX has `\command{name}`.
     let tex_command = before.rsplit_once('\\').map(|(_, command)| command);
-    let is_foreign = before.ends_with(['%', '@', '^'])
+    let is_other_syntax = before.ends_with(['%', '@', '^'])
         || tex_command
             .is_some_and(|command| command.len() > 1 && command.chars().all(char::is_alphabetic));
-    if is_name && !is_foreign && sources.has_table() {
+    if is_name && !is_other_syntax && sources.has_table() {
         Braces::Doubtful(Doubt::Name(name.to_owned()))
     } else {
         Braces::Text
@@ -184,7 +189,7 @@ fn split_number(text: &str) -> (&str, &str) {
     })
 }
 
-/// Returns the arguments that a number, or its absence, stands for.
+/// Converts a placeholder's number to a position. An empty number means all arguments.
 fn find_position(number: &str, sources: &ArgumentSources) -> Option<Position> {
     if number.is_empty() {
         return Some(Position::All(sources.width()));
@@ -198,7 +203,7 @@ fn find_position(number: &str, sources: &ArgumentSources) -> Option<Position> {
     })
 }
 
-/// Whether a text ends with a class of a regular expression, such as `[0-9]` or `\d`.
+/// Returns whether `text` ends with a regex character class, such as `[0-9]` or `\d`.
 fn ends_with_class(text: &str) -> bool {
     const RANGES: [&str; 7] = ["0-9", "1-9", "a-z", "A-Z", "a-f", "A-F", ":]"];
     let class = text
@@ -220,20 +225,21 @@ fn is_repetition(before: &str, count: &str, sources: &ArgumentSources) -> bool {
 pub fn join_expressions(words: Vec<String>) -> Vec<String> {
     let last_end = words.iter().rposition(|word| word.contains("=}"));
     let mut joined: Vec<String> = Vec::new();
-    for (at, word) in words.into_iter().enumerate() {
+    for (index, word) in words.into_iter().enumerate() {
         let is_open = |last: &str| {
             (last.rsplit_once("{="))
                 .is_some_and(|(_, rest)| !rest.contains("=}") && !rest.starts_with('}'))
         };
         match joined.last_mut() {
-            Some(last) if Some(at) <= last_end && is_open(last) => *last += &format!(" {word}"),
+            Some(last) if Some(index) <= last_end && is_open(last) => *last += &format!(" {word}"),
             Some(_) | None => joined.push(word),
         }
     }
     joined
 }
 
-/// Returns whether a text has a placeholder for the lines of a list, also one that is refused.
+/// Returns whether `text` contains a placeholder that a plain argument list would fill. Unsupported
+/// Perl expressions count too.
 pub fn has_list_placeholder(text: &str, has_plus: bool) -> bool {
     let list = ArgumentSources::new(vec![Column::unnamed(Vec::new()).into()]);
     let mut list = list.unwrap_or_default();
@@ -246,11 +252,11 @@ pub fn has_list_placeholder(text: &str, has_plus: bool) -> bool {
 
 /// Returns the names and positions that the braces of a text may refer to.
 pub fn names_in_braces(text: &str) -> impl Iterator<Item = &str> {
-    let opened = text.match_indices('{');
-    let opened = opened.filter(|(at, _)| !text[..*at].ends_with(['$', ']']));
-    let insides = opened.filter_map(|(at, _)| text[at + 1..].split(['{', '}']).next());
-    insides.flat_map(|inside| match inside.strip_prefix('=') {
+    let opening_braces = text.match_indices('{');
+    let opening_braces = opening_braces.filter(|(index, _)| !text[..*index].ends_with(['$', ']']));
+    let contents = opening_braces.filter_map(|(index, _)| text[index + 1..].split(['{', '}']).next());
+    contents.flat_map(|content| match content.strip_prefix('=') {
         Some(perl) => [perl.split(' ').next().unwrap_or(perl), split_number(perl).0],
-        None => [inside, ArgumentPart::split(inside).0],
+        None => [content, ArgumentPart::split(content).0],
     })
 }

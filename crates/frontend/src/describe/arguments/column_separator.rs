@@ -1,4 +1,5 @@
-//! The value of `--colsep`: a pattern, as in GNU parallel. A single character is matched literally.
+//! Parses `--colsep` and splits list entries into columns. As in GNU parallel, the separator is a
+//! regular expression, except that a single character is matched literally.
 
 use regex_lite::Regex;
 
@@ -7,7 +8,7 @@ use super::edit::compile;
 /// The separator between the arguments in one list entry.
 #[derive(Clone, Debug)]
 pub struct ColumnSeparator {
-    /// The text, with tabs for `\t`.
+    /// The separator as typed, with `\t` replaced by a tab.
     text: String,
     /// `None` if the text is matched literally.
     pattern: Option<Regex>,
@@ -18,8 +19,8 @@ impl ColumnSeparator {
     ///
     /// # Errors
     /// Fails if the separator is empty, or is a pattern that Muster cannot match as Perl does.
-    pub fn parse(written: &str) -> Result<ColumnSeparator, String> {
-        let text = written.replace("\\t", "\t");
+    pub fn parse(input: &str) -> Result<ColumnSeparator, String> {
+        let text = input.replace("\\t", "\t");
         if text.is_empty() {
             return Err(
                 "expected a character such as , or \\t, or a pattern such as ' +'".to_owned(),
@@ -28,11 +29,11 @@ impl ColumnSeparator {
         if text.chars().count() == 1 || regex_lite::escape(&text) == text {
             return Ok(ColumnSeparator::literal(&text));
         }
-        let pattern = compile(written);
+        let pattern = compile(input);
         if pattern.is_none() && (text.contains('\\') || text.contains("(?")) {
             return Err("Muster cannot match this pattern as Perl does".to_owned());
         }
-        // Text such as `||` or `**` is not a usable pattern.
+        // Match text such as `||` or `**` literally, because it is not a usable pattern.
         let pattern = pattern.filter(|pattern| !pattern.is_match("") || text.ends_with('*'));
         Ok(ColumnSeparator { text, pattern })
     }
@@ -47,12 +48,13 @@ impl ColumnSeparator {
     /// contains verbatim, such as ` | `, is matched literally.
     pub fn for_entries(&self, entries: &[String]) -> (ColumnSeparator, Option<String>) {
         let literal = ColumnSeparator::literal(&self.text);
-        let is_written = entries.iter().all(|entry| entry.contains(&self.text));
-        // Signed numbers in aligned columns contain ` +`.
-        if self.pattern.is_none() || !is_written || self.text.ends_with(['+', '*']) {
+        let is_in_every_entry = entries.iter().all(|entry| entry.contains(&self.text));
+        // A separator that ends in a quantifier stays a pattern, because ` +` also occurs verbatim
+        // in aligned columns of signed numbers.
+        if self.pattern.is_none() || !is_in_every_entry || self.text.ends_with(['+', '*']) {
             return (self.clone(), None);
         }
-        let differs = entries
+        let splits_differently = entries
             .iter()
             .any(|entry| self.split(entry) != literal.split(entry));
         let warning = format!(
@@ -61,7 +63,7 @@ impl ColumnSeparator {
             self.text,
             regex_lite::escape(&self.text)
         );
-        (literal, differs.then_some(warning))
+        (literal, splits_differently.then_some(warning))
     }
 
     /// Splits an entry, and trims the whitespace around its parts.
@@ -78,7 +80,7 @@ impl ColumnSeparator {
     /// Returns the start and the end of the first separator in a text.
     pub(super) fn find(&self, text: &str) -> Option<(usize, usize)> {
         let Some(pattern) = &self.pattern else {
-            return text.find(&self.text).map(|at| (at, at + self.text.len()));
+            return text.find(&self.text).map(|offset| (offset, offset + self.text.len()));
         };
         let found = pattern.find_iter(text).find(|found| !found.is_empty())?;
         Some((found.start(), found.end()))

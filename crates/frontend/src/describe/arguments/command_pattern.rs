@@ -1,4 +1,8 @@
-//! A command with placeholders: a program with its arguments, or a shell command.
+//! A command with placeholders, which is expanded once for each row of arguments.
+//!
+//! The command is either a program with its arguments, or a single string that a shell runs. "Word"
+//! is used in the shell's sense, and a "script" is a word that a shell will parse, such as the
+//! operand of `sh -c`.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +29,7 @@ pub struct CommandPattern {
 #[derive(Clone, Debug)]
 pub(super) struct PatternWord {
     pub text: PlaceholderText,
-    /// The script, if a shell reads the word.
+    /// The parsed script, if the word is shell code.
     pub script: Option<Script>,
 }
 
@@ -33,9 +37,9 @@ impl CommandPattern {
     /// Parses the placeholders of a program and its arguments.
     pub fn new(words: &[String], sources: &ArgumentSources) -> CommandPattern {
         let scripts = script_positions(words);
-        let parse = |(at, word): (usize, &String)| {
+        let parse = |(position, word): (usize, &String)| {
             let text = PlaceholderText::new(word, sources);
-            let script = scripts.contains(&at).then(|| read_script(&text));
+            let script = scripts.contains(&position).then(|| read_script(&text));
             PatternWord { text, script }
         };
         CommandPattern {
@@ -63,13 +67,13 @@ impl CommandPattern {
             return self;
         }
         self.appends_arguments = true;
-        let argument = |at| Placeholder::Argument(Position::At(at), ArgumentPart::Whole);
+        let argument = |position| Placeholder::Argument(Position::At(position), ArgumentPart::Whole);
         match (&self.shell, &mut self.words[..]) {
             (Some(_), [line]) => {
-                let pieces = (0..sources.width()).flat_map(|at| {
+                let pieces = (0..sources.width()).flat_map(|position| {
                     [
                         Piece::Text(" ".to_owned()),
-                        Piece::Placeholder(argument(at)),
+                        Piece::Placeholder(argument(position)),
                     ]
                 });
                 line.text.pieces.extend(pieces);
@@ -88,7 +92,7 @@ impl CommandPattern {
         self.shell.as_ref().is_some_and(Shell::is_default)
     }
 
-    /// Returns whether a word depends on the slot.
+    /// Returns whether the command uses `{%}`, the worker's slot number.
     pub fn has_slot(&self) -> bool {
         self.words.iter().any(|word| word.text.has_slot())
     }
@@ -98,8 +102,9 @@ impl CommandPattern {
         self.words.iter().all(|word| word.script.is_none())
     }
 
-    /// Whether the command uses an argument's directory, other than as a path prefix, although the
-    /// argument is in a different directory in the sandbox.
+    /// Returns whether the command would see the wrong directory for an argument. This happens if
+    /// the argument's path differs in the sandbox, and the command uses its directory other than as
+    /// a path prefix.
     pub fn loses_directory(&self, row: &Row, sandbox_row: &Row) -> bool {
         let is_dirname = |word: &Word| word.literal().as_deref() == Some("dirname");
         self.words
@@ -111,7 +116,8 @@ impl CommandPattern {
                     .any(|(_, script)| script.words.iter().any(is_dirname))
     }
 
-    /// Returns the wildcards and tested files of `row` that have an unknown part, as patterns.
+    /// Returns the globs and file-test operands that cannot be fully expanded for `row`, with `*`
+    /// for each unknown part.
     pub fn unknown_patterns(&self, row: &Row) -> Vec<String> {
         let computed = self
             .scripts()
@@ -139,8 +145,8 @@ impl CommandPattern {
             .filter_map(|word| Some((&word.text, word.script.as_ref()?)))
     }
 
-    /// Checks that the arguments of `rows` can be inserted unchanged. The rows are read only if a
-    /// placeholder is at a place without quoting.
+    /// Checks that the arguments in `rows` can be substituted safely. Iterates over the rows only
+    /// if a placeholder is somewhere that cannot be quoted.
     ///
     /// # Errors
     /// Fails for the first argument that the shell would read as code.
@@ -148,14 +154,14 @@ impl CommandPattern {
         let placeholders = self
             .scripts()
             .flat_map(|(text, script)| text.placeholders().zip(&script.contexts));
-        let unprotected = Vec::from_iter(placeholders.filter(|(placeholder, context)| {
+        let unquotable = Vec::from_iter(placeholders.filter(|(placeholder, context)| {
             matches!(context, Context::Arithmetic | Context::Literal) && !placeholder.is_unquoted()
         }));
-        if unprotected.is_empty() {
+        if unquotable.is_empty() {
             return Ok(());
         }
         for row in rows {
-            for (placeholder, context) in &unprotected {
+            for (placeholder, context) in &unquotable {
                 placeholder
                     .values(&row)
                     .iter()
@@ -187,7 +193,7 @@ impl CommandPattern {
         words
     }
 
-    /// Returns the first word of the command, or of its line.
+    /// Returns the first word of the command, or an empty string if it is not a literal.
     pub fn first_word(&self) -> String {
         let word = match (self.words.first(), &self.shell) {
             (
@@ -206,40 +212,41 @@ impl CommandPattern {
     /// Returns the words that are the same for all rows, splitting scripts into their words. The
     /// program is left out unless it is a path, because it is searched in `PATH`.
     pub fn shared_words(&self) -> Vec<CommandWord> {
-        let mut found = Vec::new();
-        for (at, word) in self.words.iter().enumerate() {
+        let mut words = Vec::new();
+        for (position, word) in self.words.iter().enumerate() {
             if let Some(script) = &word.script {
                 let shared = script.words.iter().filter(|word| !has_placeholder(word));
                 let shared = shared.flat_map(|word| expand(word, script, &[]));
                 let shared = shared.chain(assigned_words(script, &[]));
-                found.extend(with_inner_scripts(shared.collect(), 1));
+                words.extend(with_inner_scripts(shared.collect(), 1));
             } else if !word.text.has_placeholders() {
                 let text = word.text.fill(&Row::empty());
-                found.extend((at > 0 || text.contains('/')).then(|| CommandWord::literal(text)));
+                words.extend((position > 0 || text.contains('/')).then(|| CommandWord::literal(text)));
             }
         }
-        found
+        words
     }
 
     /// Returns the words that depend on the row, splitting scripts into their words.
     pub fn own_words(&self, row: &Row) -> Vec<CommandWord> {
-        let mut found = Vec::new();
+        let mut words = Vec::new();
         for word in self
             .words
             .iter()
             .filter(|word| word.text.has_placeholders())
         {
             match &word.script {
-                Some(script) => found.extend(word.own_script_words(script, row)),
-                None => found.extend(word.fill_words(row).into_iter().map(CommandWord::literal)),
+                Some(script) => words.extend(word.own_script_words(script, row)),
+                None => words.extend(word.fill_words(row).into_iter().map(CommandWord::literal)),
             }
         }
-        found
+        words
     }
 }
 
 impl PatternWord {
-    /// Fills a word that no shell reads. A placeholder by itself gives a word for each argument.
+    /// Expands a word that is not shell code. A placeholder on its own yields one word per
+    /// argument.
     fn fill_words(&self, row: &Row) -> Vec<String> {
         match self.text.only_placeholder() {
             Some(placeholder) => placeholder.values(row),
@@ -247,15 +254,15 @@ impl PatternWord {
         }
     }
 
-    /// Returns a script in which each argument of `row` is one word.
+    /// Expands a script, quoting so that each argument of `row` stays one word.
     fn fill_script(&self, script: &Script, row: &Row, variables: &mut Variables) -> String {
         if self.text.only_placeholder().is_some() {
-            // The argument is the script.
+            // The argument is the whole script, so insert it unquoted.
             return self.text.fill(row);
         }
         let mut contexts = script.contexts.iter().copied();
         let mut fill = |piece: &Piece| match piece {
-            Piece::Text(plain) => plain.clone(),
+            Piece::Text(literal) => literal.clone(),
             Piece::Placeholder(placeholder) => {
                 let context = contexts.next().unwrap_or(Context::Plain);
                 if placeholder.is_unquoted() {
@@ -277,31 +284,32 @@ impl PatternWord {
             .placeholders()
             .map(|placeholder| placeholder.values(row))
             .collect();
-        let mut found = Vec::new();
-        for (at, word) in script.words.iter().enumerate() {
+        let mut words = Vec::new();
+        for (position, word) in script.words.iter().enumerate() {
             if !has_placeholder(word) {
                 continue;
             }
             let expanded = expand(word, script, &values);
             let unquoted = self.text.placeholders().enumerate();
             let mut unquoted = unquoted.filter(|(_, placeholder)| placeholder.is_unquoted());
-            let before = at.checked_sub(1).and_then(|at| script.words[at].literal());
-            // The shell, or a shell that it starts with `-c`, reads the filled word again.
+            let previous_word = position.checked_sub(1).and_then(|position| script.words[position].literal());
+            // Also parse the expansion as a script if it is unquoted or follows `-c`, because a
+            // shell will do the same.
             if unquoted.any(|(index, _)| word.parts.contains(&WordPart::Placeholder(index)))
-                || before.is_some_and(|option| option.starts_with('-') && option.ends_with('c'))
+                || previous_word.is_some_and(|option| option.starts_with('-') && option.ends_with('c'))
             {
-                found.extend(
+                words.extend(
                     expanded
                         .iter()
                         .flat_map(|word| words_of_text(&word.text, 2)),
                 );
             }
-            found.extend(expanded);
+            words.extend(expanded);
         }
         let shared = assigned_words(script, &[]);
         let assigned = assigned_words(script, &values).into_iter();
-        found.extend(assigned.filter(|word| !shared.contains(word)));
-        found
+        words.extend(assigned.filter(|word| !shared.contains(word)));
+        words
     }
 }
 
@@ -311,7 +319,7 @@ fn has_placeholder(word: &Word) -> bool {
 
 fn read_script(text: &PlaceholderText) -> Script {
     let tokens = text.pieces.iter().flat_map(|piece| match piece {
-        Piece::Text(plain) => plain.chars().map(Token::Character).collect(),
+        Piece::Text(literal) => literal.chars().map(Token::Character).collect(),
         Piece::Placeholder(_) => vec![Token::Placeholder],
     });
     Script::read(&tokens.collect::<Vec<_>>())

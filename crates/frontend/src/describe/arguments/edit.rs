@@ -1,12 +1,12 @@
 //! Pattern substitutions on arguments: Perl's `s/A/B/` in `{= =}`, and the `--plus` placeholders.
 //!
-//! Perl matches bytes, not characters. So patterns and arguments are matched with one character
-//! for each byte.
+//! Perl matches bytes rather than characters, so each byte of a pattern or argument is converted to
+//! one `char` before matching.
 
 use muster_proto::os_text;
 use regex_lite::{Captures, Regex};
 
-/// The steps that change an argument.
+/// A sequence of transformations of an argument.
 #[derive(Debug, Default)]
 pub(super) struct Edit {
     steps: Vec<Step>,
@@ -53,10 +53,10 @@ impl Edit {
                 edit.is_unquoted = true;
                 rest = after.strip_prefix("()").unwrap_or(after);
             } else if !rest.starts_with(';') {
-                let bound = rest.strip_prefix("$_").map(str::trim_ascii_start);
-                let bound = bound.and_then(|rest| rest.strip_prefix("=~"));
+                let after_binding = rest.strip_prefix("$_").map(str::trim_ascii_start);
+                let after_binding = after_binding.and_then(|rest| rest.strip_prefix("=~"));
                 let substitution;
-                (substitution, rest) = parse_substitution(bound.unwrap_or(rest).trim_start())?;
+                (substitution, rest) = parse_substitution(after_binding.unwrap_or(rest).trim_start())?;
                 edit.steps.push(Step::Substitute(substitution));
             }
             rest = rest.trim_ascii_start();
@@ -67,7 +67,7 @@ impl Edit {
         Some(edit)
     }
 
-    /// Parses a form of `--plus` without its braces and position, such as `%.txt`.
+    /// Parses a `--plus` placeholder without its braces and position, such as `%.txt`.
     pub(super) fn parse_plus(text: &str) -> Option<Edit> {
         let text = to_bytes(text);
         let step = match text.strip_prefix(':') {
@@ -82,44 +82,44 @@ impl Edit {
 
     /// Returns `value` after all steps.
     pub(super) fn apply(&self, value: &str) -> String {
-        let change = |text: String, step: &Step| match step {
+        let apply_step = |text: String, step: &Step| match step {
             Step::Substitute(substitution) => substitution.apply(&text),
             Step::Default(default) if matches!(text.as_str(), "" | "0") => default.clone(),
             Step::Default(_) => text,
             Step::Substring { start, length } => text.chars().skip(*start).take(*length).collect(),
         };
-        let changed = self.steps.iter().fold(to_bytes(value), change);
-        os_text::encode(&Vec::from_iter(changed.chars().map(|byte| byte as u8))).into_owned()
+        let output = self.steps.iter().fold(to_bytes(value), apply_step);
+        os_text::encode(&Vec::from_iter(output.chars().map(|byte| byte as u8))).into_owned()
     }
 }
 
 impl Substitution {
     fn apply(&self, text: &str) -> String {
-        let (mut changed, mut copied, mut start) = (String::new(), 0, 0);
+        let (mut output, mut copied_up_to, mut start) = (String::new(), 0, 0);
         while let Some(groups) = self.pattern.captures_at(text, start) {
-            let Some(found) = groups.get(0) else { break };
-            changed.push_str(&text[copied..found.start()]);
-            self.replace(&groups, &mut changed);
-            (copied, start) = (found.end(), found.end());
+            let Some(matched) = groups.get(0) else { break };
+            output.push_str(&text[copied_up_to..matched.start()]);
+            self.replace(&groups, &mut output);
+            (copied_up_to, start) = (matched.end(), matched.end());
             // Unlike `Regex::replace_all`, Perl accepts an empty match directly after another
             // match.
             let next = text[start..].chars().next();
-            if !self.is_global || found.is_empty() && next.is_none() {
+            if !self.is_global || matched.is_empty() && next.is_none() {
                 break;
             }
-            start += next.filter(|_| found.is_empty()).map_or(0, char::len_utf8);
+            start += next.filter(|_| matched.is_empty()).map_or(0, char::len_utf8);
         }
-        changed + &text[copied..]
+        output + &text[copied_up_to..]
     }
 
-    fn replace(&self, groups: &Captures<'_>, changed: &mut String) {
-        let group = |number| groups.get(number).map_or("", |found| found.as_str());
+    fn replace(&self, groups: &Captures<'_>, output: &mut String) {
+        let group = |number| groups.get(number).map_or("", |matched| matched.as_str());
         for part in &self.replacement {
             match part {
-                Replacement::Character(character) => changed.push(*character),
-                Replacement::Group(number) => changed.push_str(group(*number)),
-                Replacement::Uppercase => changed.push_str(&group(0).to_ascii_uppercase()),
-                Replacement::Lowercase => changed.push_str(&group(0).to_ascii_lowercase()),
+                Replacement::Character(character) => output.push(*character),
+                Replacement::Group(number) => output.push_str(group(*number)),
+                Replacement::Uppercase => output.push_str(&group(0).to_ascii_uppercase()),
+                Replacement::Lowercase => output.push_str(&group(0).to_ascii_lowercase()),
             }
         }
     }
@@ -146,14 +146,14 @@ fn parse_substitution(text: &str) -> Option<(Substitution, &str)> {
     let after = rest.trim_start_matches(['g', 'i']);
     let flags = &rest[..rest.len() - after.len()];
     let case = if flags.contains('i') { "(?i)" } else { "" };
-    // Perl removes the backslash before a delimiter, which then may be an operator of the pattern.
+    // Unescape the delimiter as Perl does, even though it may then act as a regex operator.
     let pattern = if open == close {
         pattern.replace(&format!("\\{open}"), &open.to_string())
     } else {
         pattern.to_owned()
     };
     let substitution = Substitution {
-        // To Perl, an empty pattern is the last one that has matched.
+        // Reject an empty pattern, which in Perl means the last pattern that matched.
         pattern: compile(&format!("{case}{pattern}")).filter(|_| !pattern.is_empty())?,
         replacement: parse_replacement(replacement)?,
         is_global: flags.contains('g'),
@@ -161,13 +161,13 @@ fn parse_substitution(text: &str) -> Option<(Substitution, &str)> {
     Some((substitution, after))
 }
 
-/// Splits a text at the delimiter that closes it.
+/// Splits `text` at the matching closing delimiter.
 fn split_delimited(text: &str, open: char, close: char) -> Option<(&str, &str)> {
     let (mut depth, mut characters) = (0, text.char_indices());
-    while let Some((at, character)) = characters.next() {
+    while let Some((offset, character)) = characters.next() {
         match character {
             '\\' => drop(characters.next()),
-            _ if character == close && depth == 0 => return Some((&text[..at], &text[at + 1..])),
+            _ if character == close && depth == 0 => return Some((&text[..offset], &text[offset + 1..])),
             _ if character == close => depth -= 1,
             _ if character == open => depth += 1,
             _ => {}
@@ -178,29 +178,29 @@ fn split_delimited(text: &str, open: char, close: char) -> Option<(&str, &str)> 
 
 /// Compiles a pattern. Returns `None` if Perl and `regex_lite` would interpret it differently.
 pub(super) fn compile(pattern: &str) -> Option<Regex> {
-    let mut plain = String::new();
+    let mut translated = String::new();
     let mut characters = pattern.chars().peekable();
     while let Some(character) = characters.next() {
         match (character, characters.peek().copied()) {
             ('\\', Some('<' | '>')) => continue,
             ('\\', Some('v' | 'u' | 'U')) => return None,
-            ('\\', _) => plain.extend([character, characters.next()?]),
-            // Variables, and possessive repetitions.
+            ('\\', _) => translated.extend([character, characters.next()?]),
+            // Reject Perl variables and possessive quantifiers.
             ('$', Some(next)) if !"()|".contains(next) => return None,
             ('@', Some(next)) if starts_array(next) => return None,
             ('*' | '+' | '?' | '}', Some('+')) => return None,
-            _ => plain.push(character),
+            _ => translated.push(character),
         }
     }
-    Regex::new(&plain).ok()
+    Regex::new(&translated).ok()
 }
 
-/// Whether Perl takes an `@` before this character for the start of a variable.
+/// Returns whether `@` followed by `next` starts a Perl array variable.
 fn starts_array(next: char) -> bool {
     next.is_ascii_alphanumeric() || "_{$:".contains(next)
 }
 
-/// Parses text with `$1`, `${1}`, `\1` and `$&`.
+/// Parses a replacement string, which may contain `$1`, `${1}`, `\1` and `$&`.
 fn parse_replacement(text: &str) -> Option<Vec<Replacement>> {
     let mut parts = Vec::new();
     let mut characters = text.chars().peekable();
@@ -213,7 +213,7 @@ fn parse_replacement(text: &str) -> Option<Vec<Replacement>> {
                     Replacement::Group(digit.to_digit(10)? as usize)
                 }
                 letter if letter.is_ascii_alphanumeric() => return None,
-                sign => Replacement::Character(sign),
+                symbol => Replacement::Character(symbol),
             },
             ('$', Some('&')) => {
                 characters.next();
@@ -227,7 +227,7 @@ fn parse_replacement(text: &str) -> Option<Vec<Replacement>> {
                     .parse()
                     .ok()
                     .filter(|group| *group > 0)?;
-                // After a bare variable, a bracket or brace would start an index.
+                // Reject `$1[` and `$1{`, which Perl reads as indexing.
                 let is_closed = if has_braces {
                     characters.next() == Some('}')
                 } else {
@@ -273,7 +273,7 @@ fn parse_pattern_form(text: &str) -> Option<Substitution> {
         }
         rest => (rest, Vec::new()),
     };
-    let whole = match operator {
+    let full_pattern = match operator {
         "#" => format!("^(?U){pattern}"),
         "%" => format!("(.*)(?U){pattern}$"),
         "##" | "/#" => format!("^{pattern}"),
@@ -288,13 +288,13 @@ fn parse_pattern_form(text: &str) -> Option<Substitution> {
         _ => {}
     }
     Some(Substitution {
-        pattern: compile(&whole).filter(|_| !pattern.is_empty())?,
+        pattern: compile(&full_pattern).filter(|_| !pattern.is_empty())?,
         replacement,
         is_global: matches!(operator, "//" | "/#" | "/%" | "^^" | ",,"),
     })
 }
 
-/// Returns a text with one character for each of its bytes.
+/// Converts each byte of `text` to one `char`.
 fn to_bytes(text: &str) -> String {
     os_text::decode(text)
         .iter()

@@ -1,4 +1,4 @@
-//! The errors of arguments, tables and placeholders.
+//! Errors in argument lists, tables and placeholders.
 
 use muster_proto::text::quantity::counted;
 
@@ -24,7 +24,7 @@ pub enum InvalidArguments {
          closed"
     )]
     NoTable { file: String },
-    /// A row of a table is not as wide as its header.
+    /// A table row has a different number of fields than the header.
     #[error(
         "row {row} of {file} has {found} fields; its header has {wanted}. Correct the row, or name the separator with --colsep and the line of the header with --header"
     )]
@@ -50,10 +50,10 @@ pub enum InvalidArguments {
     NoColumn {
         /// The placeholder as written, including its braces.
         written: String,
-        /// A sentence about the columns.
+        /// A phrase that lists the available columns.
         columns: String,
     },
-    /// Braces have a position that no argument has.
+    /// A placeholder's position is out of range.
     #[error(
         "{written} does not match an argument, because each task has only {arguments}; add a source \
          with :::, or split entries with --colsep",
@@ -62,34 +62,34 @@ pub enum InvalidArguments {
     NoPosition {
         /// The placeholder as written, including its braces.
         written: String,
-        /// The number of arguments of a task.
+        /// The number of arguments per task.
         width: usize,
     },
-    /// `{= =}` has Perl that Muster does not run.
+    /// `{= =}` contains unsupported Perl code.
     #[error(
         "{0} cannot be expanded: the only Perl that Muster supports is s/PATTERN/TEXT/ with the \
          flags g and i, without variables or look-around; compute the value in the command line \
          instead"
     )]
     Perl(String),
-    /// Braces have a form of `--plus` that Muster lacks.
+    /// A `--plus` placeholder is not supported.
     #[error(
         "{0} cannot be expanded: Muster does not support this form of --plus, or its pattern is not \
          a regular expression"
     )]
     UnsupportedForm(String),
-    /// `--header` has a number, and there is no table.
+    /// `--header` was given a line number, but there is no table.
     #[error(
         "--header takes a line number only with --from-csv; --header : names the arguments of a list"
     )]
     HeaderLine,
-    /// The name of a file has `{%}`.
+    /// A file name contains `{%}`, which is known only when the task runs.
     #[error(
         "{0}: {{%}} is known only when a task runs, so it works only in the command and in --env; \
          use {{#}}, the task's number"
     )]
     SlotOfFile(String),
-    /// Standard input is a file, and the command takes no arguments.
+    /// Standard input is redirected from a file, but the command reads no arguments from it.
     #[error(
         "standard input is a file: take arguments from its lines with :::: -, or write < /dev/null"
     )]
@@ -103,7 +103,7 @@ pub enum InvalidArguments {
         /// The error and a remedy.
         what: String,
     },
-    /// An argument would become shell code at the place of its placeholder.
+    /// An argument cannot be quoted where its placeholder is, so the shell would run it as code.
     #[error("the argument {value:?} cannot be quoted inside {place}; {remedy}")]
     Unquotable {
         value: String,
@@ -115,7 +115,7 @@ pub enum InvalidArguments {
     /// An array is not a valid range of numbers.
     #[error("{0:?} is not an array: write FIRST-LAST or FIRST-LAST:STEP, such as 1-1000")]
     NoArray(String),
-    /// There are more combinations than can be counted.
+    /// The number of argument combinations overflows a `u64`.
     #[error("the sources of arguments have too many combinations; use fewer or shorter ones")]
     TooMany,
 }

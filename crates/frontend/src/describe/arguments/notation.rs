@@ -10,7 +10,7 @@ use super::placeholders::{Piece, Placeholder, PlaceholderText};
 use super::script::{Word, WordPart};
 use super::sources::ArgumentSources;
 
-/// Checks a command, and the texts of its options. Returns the warnings.
+/// Checks the placeholders in a command and in its option values, and returns any warnings.
 ///
 /// # Errors
 /// Fails if braces are clearly meant as a placeholder but cannot be filled.
@@ -19,24 +19,24 @@ pub fn check_notation(
     options: &[PlaceholderText],
     sources: &ArgumentSources,
 ) -> Result<Vec<String>, InvalidArguments> {
-    let own_words = command.words.iter().filter(|_| !command.appends_arguments);
-    let texts = own_words.map(|word| &word.text).chain(options);
+    let user_words = command.words.iter().filter(|_| !command.appends_arguments);
+    let texts = user_words.map(|word| &word.text).chain(options);
     let mut placeholders = texts.flat_map(PlaceholderText::placeholders);
-    let mut check = Check {
+    let mut checker = Check {
         sources,
         uses_arguments: placeholders
             .any(|placeholder| matches!(placeholder, Placeholder::Argument(..))),
         warnings: Vec::new(),
     };
     for word in &command.words {
-        check.check_braces(&word.text, &written_words(word))?;
-        check.check_several_values(word);
+        checker.check_braces(&word.text, &written_words(word))?;
+        checker.check_several_values(word);
     }
     for text in options {
-        check.check_braces(text, &[outline(text)])?;
+        checker.check_braces(text, &[outline(text)])?;
     }
-    check.check_operators(command);
-    Ok(check.warnings)
+    checker.check_operators(command);
+    Ok(checker.warnings)
 }
 
 struct Check<'a> {
@@ -73,8 +73,8 @@ impl Check<'_> {
                     "{braces} is not replaced, because a task has only {arguments}",
                     arguments = counted(width, "argument")
                 )),
-                // A suffix such as `{%.fq}` or `{%_R1.fq}` cannot be another language's format or
-                // template.
+                // Warn only if the braces are a whole word or a file suffix such as `{%.fq}` or
+                // `{%_R1.fq}`. Anything else may be another language's format string or template.
                 Doubt::NeedsPlus if is_whole_word || is_file_suffix(braces) => self.warn(format!(
                     "{braces} is not replaced; with --plus it is a placeholder"
                 )),
@@ -85,7 +85,7 @@ impl Check<'_> {
                      write {{={}=}} for the argument",
                     braces.trim_matches(['{', '}'])
                 )),
-                Doubt::Variable(at) => self.check_variable(*at, words),
+                Doubt::Variable(index) => self.check_variable(*index, words),
                 Doubt::Format => self.warn(format!(
                     "{braces} is not replaced: only Python formats the values of columns"
                 )),
@@ -94,7 +94,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Checks a name in braces that no column has.
+    /// Checks a `{name}` that matches no column.
     fn check_name(
         &mut self,
         braces: &str,
@@ -113,7 +113,8 @@ impl Check<'_> {
             let written = braces.to_owned();
             return Err(InvalidArguments::NoColumn { written, columns });
         }
-        // Code of other languages has blanks, quotes or parentheses around its braces.
+        // Warn only if the braces are part of a path-like word. In other languages' code, braces
+        // have spaces, quotes or parentheses around them.
         let is_path = |word: &String| {
             let is_plain =
                 |character: char| character.is_alphanumeric() || "_-./=:,+{}".contains(character);
@@ -127,7 +128,8 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Checks `${name}` where a column has that name.
+    /// Warns about `${name}` if `name` is a column and the script does not set a variable of that
+    /// name.
     fn check_variable(&mut self, column: usize, words: &[String]) {
         let name = self.sources.name_of(column).unwrap_or_default();
         let assignment = format!("{name}=");
@@ -144,19 +146,20 @@ impl Check<'_> {
     /// Warns if GNU parallel would split this word into several words.
     fn check_several_values(&mut self, word: &PatternWord) {
         let pieces = &word.text.pieces;
-        // A shell divides a script as GNU parallel does, except that `-N` repeats the text around.
+        // In a script, the shell splits words just as GNU parallel does. The results differ only
+        // with `-N`, where GNU parallel repeats the surrounding text for each value.
         let is_blank = |character: char| word.script.is_some() && character.is_whitespace();
-        let is_inside = |at: usize| {
-            let before = at.checked_sub(1).map(|at| &pieces[at]);
+        let is_inside_word = |index: usize| {
+            let before = index.checked_sub(1).map(|index| &pieces[index]);
             before.is_some_and(
                 |piece| !matches!(piece, Piece::Text(text) if text.ends_with(is_blank)),
-            ) || (pieces.get(at + 1)).is_some_and(
+            ) || (pieces.get(index + 1)).is_some_and(
                 |piece| !matches!(piece, Piece::Text(text) if text.starts_with(is_blank)),
             )
         };
-        let is_several = |at: &usize| matches!(&pieces[*at], Piece::Placeholder(placeholder) if placeholder.has_several_values());
+        let has_several_values = |index: &usize| matches!(&pieces[*index], Piece::Placeholder(placeholder) if placeholder.has_several_values());
         let is_joined = (word.script.is_none() || self.sources.takes_several())
-            && (0..pieces.len()).filter(is_several).any(is_inside);
+            && (0..pieces.len()).filter(has_several_values).any(is_inside_word);
         if is_joined {
             self.warn(
                 "{} expands to several values inside a longer argument, which GNU parallel would split or repeat; write {1}, {2} and so on"
@@ -172,12 +175,12 @@ impl Check<'_> {
             .iter()
             .take_while(|word| word.script.is_none());
         let words: Vec<String> = words.map(|word| outline(&word.text)).collect();
-        for (at, word) in words.iter().enumerate().skip(1) {
-            let is_of_find = word == ";"
-                && words[..at]
+        for (index, word) in words.iter().enumerate().skip(1) {
+            let ends_find_exec = word == ";"
+                && words[..index]
                     .iter()
                     .any(|earlier| earlier.starts_with("-exec"));
-            if let Some(operator) = find_operator(word).filter(|_| !is_of_find) {
+            if let Some(operator) = find_operator(word).filter(|_| !ends_find_exec) {
                 self.warn(format!(
                     "'{operator}' is an argument of {}, and no shell reads it; to use it as an \
                      operator, put the whole command in one pair of quotes",
@@ -234,16 +237,16 @@ fn written_words(word: &PatternWord) -> Vec<String> {
     }
 }
 
-/// Returns a text with `{}` for each placeholder.
+/// Renders `text` with `{}` in place of each placeholder.
 fn outline(text: &PlaceholderText) -> String {
     let outline = |piece: &Piece| match piece {
-        Piece::Text(plain) => plain.clone(),
+        Piece::Text(literal) => literal.clone(),
         Piece::Placeholder(_) => "{}".to_owned(),
     };
     text.pieces.iter().map(outline).collect()
 }
 
-/// Whether braces have the form `{%SUFFIX}` with the end of a file's name.
+/// Returns whether `braces` looks like `{%SUFFIX}` with a file name suffix.
 fn is_file_suffix(braces: &str) -> bool {
     let extension = braces.rsplit_once('.').map(|(_, extension)| extension);
     (braces.starts_with("{%.") || braces.starts_with("{%_"))

@@ -6,7 +6,7 @@ use super::argument_part::ArgumentPart;
 use super::braces::{self, Braces, Doubt};
 use super::sources::{ArgumentSources, Row};
 
-/// A text with placeholders.
+/// A string, parsed into literal text and placeholders.
 #[derive(Clone, Debug)]
 pub struct PlaceholderText {
     pub(super) pieces: Vec<Piece>,
@@ -35,7 +35,8 @@ pub(super) enum Placeholder {
 /// The arguments of a row that a placeholder stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Position {
-    /// All arguments, up to this count. Derived values follow the arguments and are excluded.
+    /// All arguments, up to this count. Excludes the derived values, such as formatted numbers,
+    /// that follow the arguments in a row.
     All(usize),
     /// The argument at this index.
     At(usize),
@@ -49,30 +50,30 @@ impl PlaceholderText {
     /// all braces if there are no sources.
     pub fn new(text: &str, sources: &ArgumentSources) -> PlaceholderText {
         let (mut pieces, mut doubts) = (Vec::new(), Vec::new());
-        let mut plain = String::new();
+        let mut literal = String::new();
         let mut rest = text;
         while let Some(open) = rest.find('{').filter(|_| !sources.is_empty()) {
-            plain.push_str(&rest[..open]);
-            let (meaning, length) = braces::read(&plain, &rest[open..], sources);
-            let written;
-            (written, rest) = rest[open..].split_at(length);
+            literal.push_str(&rest[..open]);
+            let (meaning, length) = braces::read(&literal, &rest[open..], sources);
+            let braces_text;
+            (braces_text, rest) = rest[open..].split_at(length);
             match meaning {
                 Braces::Placeholder(placeholder) => {
-                    if !plain.is_empty() {
-                        pieces.push(Piece::Text(std::mem::take(&mut plain)));
+                    if !literal.is_empty() {
+                        pieces.push(Piece::Text(std::mem::take(&mut literal)));
                     }
                     pieces.push(Piece::Placeholder(placeholder));
                 }
                 Braces::Doubtful(doubt) => {
-                    doubts.push((written.to_owned(), doubt));
-                    plain.push_str(written);
+                    doubts.push((braces_text.to_owned(), doubt));
+                    literal.push_str(braces_text);
                 }
-                Braces::Text => plain.push_str(written),
+                Braces::Text => literal.push_str(braces_text),
             }
         }
-        plain.push_str(rest);
-        if !plain.is_empty() {
-            pieces.push(Piece::Text(plain));
+        literal.push_str(rest);
+        if !literal.is_empty() {
+            pieces.push(Piece::Text(literal));
         }
         PlaceholderText { pieces, doubts }
     }
@@ -82,30 +83,30 @@ impl PlaceholderText {
         self.placeholders().next().is_some()
     }
 
-    /// Returns whether the text depends on the slot, which is known only when a task starts.
+    /// Returns whether the text contains `{%}`, whose value is known only when a task starts.
     pub fn has_slot(&self) -> bool {
         self.placeholders()
             .any(|placeholder| matches!(placeholder, Placeholder::Slot))
     }
 
-    /// Returns the text with the arguments of `row`.
+    /// Expands the placeholders with the arguments of `row`.
     pub fn fill(&self, row: &Row) -> String {
         self.fill_by(|placeholder| placeholder.values(row))
     }
 
-    /// Fills in the arguments of `row`, after applying `change` to each.
-    pub fn fill_with(&self, row: &Row, change: impl Fn(&str) -> String) -> String {
+    /// Fills in the arguments of `row`, after applying `transform` to each.
+    pub fn fill_with(&self, row: &Row, transform: impl Fn(&str) -> String) -> String {
         self.fill_by(|placeholder| {
             placeholder
                 .values(row)
                 .iter()
-                .map(|argument| change(argument))
+                .map(|argument| transform(argument))
                 .collect()
         })
     }
 
-    /// Returns the text as a path on this host. A file from outside the current directory has only
-    /// its base name in `sandbox_row`, so `{//}` and `{+/}` are filled from `row`.
+    /// Expands the text to a path on this host. `{//}` and `{+/}` use the original `row`, because
+    /// `sandbox_row` has only the base name of a file outside the current directory.
     pub fn fill_local(&self, row: &Row, sandbox_row: &Row) -> String {
         self.fill_by(|placeholder| {
             placeholder.values(if placeholder.is_directory() {
@@ -118,8 +119,8 @@ impl PlaceholderText {
 
     /// See [`CommandPattern::loses_directory`](super::CommandPattern::loses_directory).
     pub(super) fn loses_directory(&self, row: &Row, sandbox_row: &Row) -> bool {
-        self.pieces.iter().enumerate().any(|(at, piece)| {
-            let next = self.pieces.get(at + 1);
+        self.pieces.iter().enumerate().any(|(index, piece)| {
+            let next = self.pieces.get(index + 1);
             let Piece::Placeholder(placeholder) = piece else {
                 return false;
             };
@@ -131,7 +132,7 @@ impl PlaceholderText {
 
     fn fill_by(&self, values: impl Fn(&Placeholder) -> Vec<String>) -> String {
         let fill = |piece: &Piece| match piece {
-            Piece::Text(plain) => plain.clone(),
+            Piece::Text(literal) => literal.clone(),
             Piece::Placeholder(placeholder) => values(placeholder).join(" "),
         };
         self.pieces.iter().map(fill).collect()
@@ -144,7 +145,7 @@ impl PlaceholderText {
         })
     }
 
-    /// Returns the placeholder that is the whole text, if one is.
+    /// Returns the placeholder if the text consists of nothing else.
     pub(super) fn only_placeholder(&self) -> Option<&Placeholder> {
         self.placeholders()
             .next()
@@ -165,7 +166,7 @@ impl Placeholder {
             Placeholder::Argument(position, part) if !row.given.is_empty() => {
                 let values = position.of(&row.values).iter().zip(position.of(&row.given));
                 values
-                    .map(|(argument, given)| part.of_renamed(argument, given))
+                    .map(|(argument, typed_path)| part.of_renamed(argument, typed_path))
                     .collect()
             }
             Placeholder::Argument(position, part) => position
@@ -203,12 +204,12 @@ impl Placeholder {
 
 impl Position {
     fn of(self, values: &[String]) -> &[String] {
-        let up_to = |width: usize| width.min(values.len());
-        let at = match self {
-            Position::All(width) => return &values[..up_to(width)],
-            Position::At(at) => Some(at),
-            Position::FromEnd(width, count) => up_to(width).checked_sub(count),
+        let clamp = |width: usize| width.min(values.len());
+        let index = match self {
+            Position::All(width) => return &values[..clamp(width)],
+            Position::At(index) => Some(index),
+            Position::FromEnd(width, count) => clamp(width).checked_sub(count),
         };
-        at.and_then(|at| values.get(at..=at)).unwrap_or_default()
+        index.and_then(|index| values.get(index..=index)).unwrap_or_default()
     }
 }

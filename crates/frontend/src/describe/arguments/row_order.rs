@@ -1,4 +1,4 @@
-//! The selection and order of an ensemble's rows. Neither needs a list of all rows.
+//! Selects and reorders rows (the argument lists of tasks) without storing all of them.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -7,7 +7,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 pub(super) enum RowOrder {
     /// Only the rows at these positions, in this order.
     Listed(Vec<u64>),
-    /// The `kept` positions that are not in the sorted list `skipped`, followed by `appended`.
+    /// All rows except the sorted positions in `skipped`, followed by the rows in `appended`.
+    /// `kept` is the number of rows that are not skipped.
     Skipping {
         kept: u64,
         skipped: Vec<u64>,
@@ -21,51 +22,52 @@ impl RowOrder {
     /// Returns the number of rows after the change.
     pub fn len(&self) -> u64 {
         match self {
-            RowOrder::Listed(places) => places.len() as u64,
+            RowOrder::Listed(positions) => positions.len() as u64,
             RowOrder::Skipping { kept, appended, .. } => kept + appended.len() as u64,
             RowOrder::Shuffled { count, .. } => *count,
         }
     }
 
-    /// Returns the old position of the row at `at`; `None` past the end.
-    pub fn place_before(&self, at: u64) -> Option<u64> {
-        (at < self.len()).then(|| match self {
-            RowOrder::Listed(places) => places[at as usize],
-            RowOrder::Skipping { kept, appended, .. } if at >= *kept => {
-                appended[(at - kept) as usize]
+    /// Returns the old position of the row at `index`; `None` past the end.
+    pub fn place_before(&self, index: u64) -> Option<u64> {
+        (index < self.len()).then(|| match self {
+            RowOrder::Listed(positions) => positions[index as usize],
+            RowOrder::Skipping { kept, appended, .. } if index >= *kept => {
+                appended[(index - kept) as usize]
             }
             RowOrder::Skipping { skipped, .. } => {
-                // Binary search: `skipped[i] - i` places are kept before `skipped[i]`.
+                // Binary search for the number of skipped rows before the result. There are
+                // `skipped[i] - i` kept rows before `skipped[i]`.
                 let (mut low, mut high) = (0, skipped.len());
                 while low < high {
                     let middle = low.midpoint(high);
-                    if skipped[middle] - middle as u64 <= at {
+                    if skipped[middle] - middle as u64 <= index {
                         low = middle + 1;
                     } else {
                         high = middle;
                     }
                 }
-                at + low as u64
+                index + low as u64
             }
-            RowOrder::Shuffled { count, seed } => permute(at, *count, *seed, 0..ROUNDS),
+            RowOrder::Shuffled { count, seed } => permute(index, *count, *seed, 0..ROUNDS),
         })
     }
 
-    /// Returns the new position of the row that was at `at`; `None` if the row is left out.
-    pub fn place_after(&self, at: u64) -> Option<u64> {
-        let position = |places: &[u64]| Some(places.iter().position(|place| *place == at)? as u64);
+    /// Returns the new position of the row that was at `index`; `None` if the row is left out.
+    pub fn place_after(&self, index: u64) -> Option<u64> {
+        let position = |positions: &[u64]| Some(positions.iter().position(|candidate| *candidate == index)? as u64);
         match self {
-            RowOrder::Listed(places) => position(places),
+            RowOrder::Listed(positions) => position(positions),
             RowOrder::Skipping {
                 kept,
                 skipped,
                 appended,
-            } => match skipped.binary_search(&at) {
+            } => match skipped.binary_search(&index) {
                 Ok(_) => Some(kept + position(appended)?),
-                Err(before) => Some(at - before as u64),
+                Err(skipped_before) => Some(index - skipped_before as u64),
             },
             RowOrder::Shuffled { count, seed } => {
-                Some(permute(at, *count, *seed, (0..ROUNDS).rev()))
+                Some(permute(index, *count, *seed, (0..ROUNDS).rev()))
             }
         }
     }
@@ -73,14 +75,14 @@ impl RowOrder {
 
 /// Permutes `0..count` by the swap-or-not shuffle. Each round is its own inverse, so the rounds in
 /// reverse order undo the permutation.
-fn permute(at: u64, count: u64, seed: u64, rounds: impl Iterator<Item = u8>) -> u64 {
-    rounds.fold(at, |at, round| {
+fn permute(index: u64, count: u64, seed: u64, rounds: impl Iterator<Item = u8>) -> u64 {
+    rounds.fold(index, |index, round| {
         let pivot = hash((seed, round)) % count;
-        let partner = pivot.checked_sub(at).unwrap_or_else(|| count - at + pivot);
-        if hash((seed, round, at.max(partner))) & 1 == 1 {
+        let partner = pivot.checked_sub(index).unwrap_or_else(|| count - index + pivot);
+        if hash((seed, round, index.max(partner))) & 1 == 1 {
             partner
         } else {
-            at
+            index
         }
     })
 }
@@ -91,7 +93,8 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Each round doubles the places that a row can reach; 2^32 is above any master's task numbers.
+/// Number of shuffle rounds. Each round doubles the number of positions that a row can reach, and
+/// no master has 2^32 tasks.
 const ROUNDS: u8 = 32;
 
 #[cfg(test)]
@@ -112,19 +115,19 @@ mod tests {
     #[test]
     fn a_shuffle_has_each_place_once() {
         for count in [0, 1, 2, 31, 1_000] {
-            let mut places = places(&RowOrder::Shuffled { count, seed: 7 });
-            assert!(count < 3 || !places.is_sorted());
-            places.sort_unstable();
-            assert!(places.into_iter().eq(0..count));
+            let mut positions = places(&RowOrder::Shuffled { count, seed: 7 });
+            assert!(count < 3 || !positions.is_sorted());
+            positions.sort_unstable();
+            assert!(positions.into_iter().eq(0..count));
         }
     }
 
-    /// Returns the former places in their new order, and checks the inverse.
+    /// Returns the old positions in their new order, and checks the inverse mapping.
     fn places(order: &RowOrder) -> Vec<u64> {
-        let places: Vec<u64> = (0..).map_while(|at| order.place_before(at)).collect();
-        for (at, before) in (0..).zip(&places) {
-            assert_eq!(order.place_after(*before), Some(at));
+        let positions: Vec<u64> = (0..).map_while(|index| order.place_before(index)).collect();
+        for (index, old_position) in (0..).zip(&positions) {
+            assert_eq!(order.place_after(*old_position), Some(index));
         }
-        places
+        positions
     }
 }

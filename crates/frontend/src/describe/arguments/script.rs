@@ -28,7 +28,7 @@ pub(super) enum Context {
     Comment,
 }
 
-/// A part of a script.
+/// One unit of the parser's input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Token {
     Character(char),
@@ -56,7 +56,7 @@ pub(super) enum WordPart {
 }
 
 impl Script {
-    /// Reads a script. Any text is accepted; the shell reports its errors.
+    /// Parses a script. Never fails, because syntax errors are left for the shell to report.
     pub(super) fn read(tokens: &[Token]) -> Script {
         let mut parser = Parser {
             tokens,
@@ -89,9 +89,9 @@ impl Word {
 /// A construct that the parser has entered and not yet left.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Open {
-    /// Commands, up to this character.
+    /// A command list that ends at this character, or at the end of the script.
     Plain(Option<char>),
-    /// Commands whose output becomes a part of a word, up to this character.
+    /// A command substitution that ends at this character.
     Substitution(char),
     /// The inner parentheses of `(( ))`.
     Condition,
@@ -116,9 +116,9 @@ struct Parser<'a> {
     documents: Vec<Document>,
     /// The word that is being read.
     word: Word,
-    /// For each `case` command that has not ended, the length of `open` at its start.
+    /// The nesting depth of each unfinished `case` command.
     open_cases: Vec<usize>,
-    /// The length of `open` at the word `case`, until the matching `in` is read.
+    /// The nesting depth of a `case` keyword whose `in` has not been read yet.
     case_start: Option<usize>,
     script: Script,
 }
@@ -173,7 +173,7 @@ impl Parser<'_> {
 
     fn end_word(&mut self) {
         let mut word = std::mem::take(&mut self.word);
-        // Spaces may separate `>` from its word.
+        // Carry the flag over the spaces between `>` and the file name.
         self.word.is_overwritten =
             word.is_overwritten && word.parts.is_empty() && self.peek(0) == Some(' ');
         match word.literal().as_deref() {
@@ -184,7 +184,8 @@ impl Parser<'_> {
             Some("esac") => drop(self.open_cases.pop()),
             Some(_) | None => {}
         }
-        // A `*` in a multiplication or a `case` pattern is not a file wildcard.
+        // Mark words in `(( ))` and `case` patterns as computed, so that a `*` in them is not
+        // treated as a glob.
         word.is_computed |= self.open.last() == Some(&Open::Condition)
             || self.is_in_case() && self.peek(0) == Some(')');
         if !word.parts.is_empty() {
@@ -197,9 +198,9 @@ impl Parser<'_> {
         self.open_cases.last() == Some(&self.open.len())
     }
 
-    fn push(&mut self, open: Open, characters: usize) {
+    fn push(&mut self, open: Open, length: usize) {
         self.open.push(open);
-        self.at += characters;
+        self.at += length;
     }
 
     fn pop(&mut self) {
@@ -278,7 +279,7 @@ impl Parser<'_> {
     }
 
     fn read_arithmetic(&mut self, character: char, depth: u32) {
-        let next = match character {
+        let new_depth = match character {
             '`' => return self.read_substitution(),
             '$' if self.peek(1) == Some('(') => return self.read_substitution(),
             '(' => depth + 1,
@@ -287,7 +288,7 @@ impl Parser<'_> {
             _ => depth,
         };
         if let Some(open) = self.open.last_mut() {
-            *open = Open::Arithmetic(next);
+            *open = Open::Arithmetic(new_depth);
         }
         self.at += 1;
     }
@@ -295,25 +296,25 @@ impl Parser<'_> {
     /// Reads a `$` or a backquote.
     fn read_substitution(&mut self) {
         self.word.is_computed = true;
-        let (end, characters) = match (self.peek(0), self.peek(1), self.peek(2)) {
+        let (end, length) = match (self.peek(0), self.peek(1), self.peek(2)) {
             (Some('`'), _, _) => ('`', 1),
             (_, Some('('), Some('(')) => return self.push(Open::Arithmetic(2), 3),
             (_, Some('('), _) => (')', 2),
             _ => return self.add(WordPart::Quoted('$')),
         };
         self.end_word();
-        self.push(Open::Substitution(end), characters);
+        self.push(Open::Substitution(end), length);
     }
 
     fn character_before(&self) -> Option<char> {
         match self.tokens[self.at.checked_sub(1)?] {
-            Token::Character(before) => Some(before),
+            Token::Character(previous) => Some(previous),
             Token::Placeholder => None,
         }
     }
 
     fn begins_word(&self) -> bool {
-        let ends_word = |before: char| before.is_whitespace() || ";&|(".contains(before);
+        let ends_word = |previous: char| previous.is_whitespace() || ";&|(".contains(previous);
         self.at == 0 || self.character_before().is_some_and(ends_word)
     }
 
@@ -352,7 +353,8 @@ impl Parser<'_> {
         });
     }
 
-    /// Reads a here document. It is the input of a program, which may open the files that it names.
+    /// Reads a here document and collects its words, because the program that receives it may open
+    /// files named there.
     fn read_document(&mut self, document: &Document) {
         let context = if document.is_literal {
             Context::Literal
@@ -390,9 +392,9 @@ impl Parser<'_> {
                 line.iter_mut().for_each(|line| line.push(character));
                 continue;
             }
-            let ended = line.replace(String::new()).unwrap_or_default();
+            let finished_line = line.replace(String::new()).unwrap_or_default();
             let tabs: &[char] = if document.strips_tabs { &['\t'] } else { &[] };
-            if ended.trim_start_matches(tabs) == document.end {
+            if finished_line.trim_start_matches(tabs) == document.end {
                 return;
             }
         }

@@ -4,7 +4,8 @@
 //! script uses in quotes. No part of an argument is therefore executed as shell code, even if
 //! Muster misjudges the quotes around a placeholder.
 //!
-//! The exact text is part of stored data: job logs and the digests of tasks contain it.
+//! The generated text must stay stable, because it is stored in job logs and hashed into task
+//! digests.
 
 use muster_proto::text::shell::single_quote;
 
@@ -20,7 +21,7 @@ pub(super) enum Dialect {
     Other,
 }
 
-/// The arguments of one script that need variables.
+/// The variables generated for one script's arguments.
 pub(super) struct Variables {
     dialect: Dialect,
     values: Vec<String>,
@@ -49,7 +50,8 @@ impl Variables {
             Context::Single => format!("'\"{}\"'", self.assign(&values.join(" "))),
             Context::Escaped => format!("'\"{}\"$'", self.assign(&values.join(" "))),
             Context::Arithmetic | Context::Literal => values.join(" "),
-            // A line break would end the comment, and no program reads this text.
+            // Replace line breaks, which would end the comment. This is harmless, because no
+            // program reads the text.
             Context::Comment => values.join(" ").replace(['\n', '\r'], " "),
         }
     }
@@ -63,7 +65,7 @@ impl Variables {
         }
     }
 
-    /// Returns the assignments that precede a script in the dialect of `sh`.
+    /// Returns the variable assignments to prepend to a POSIX script.
     pub(super) fn head(&self) -> String {
         let assign =
             |(value, number): (&String, u32)| format!("muster_{number}={}; ", single_quote(value));
@@ -77,7 +79,7 @@ impl Variables {
     }
 }
 
-/// Refuses a value that the shell could execute, because its context has no quotes.
+/// Rejects a value that the shell could execute, because it cannot be quoted in `context`.
 pub(super) fn check_value(value: &str, context: Context) -> Result<(), InvalidArguments> {
     let (place, remedy) = match context {
         Context::Arithmetic if !is_plain(value) => ("$(( ))", "pass a number"),
@@ -198,7 +200,8 @@ mod tests {
         }
     }
 
-    /// Bash gives the expected output, with the argument in a quoted variable.
+    /// The expected output comes from running the same script in bash with the argument in a quoted
+    /// variable.
     #[test]
     fn arguments_and_files_are_found_in_nested_contexts() {
         const CONTEXTS: [&str; 11] = [
@@ -252,9 +255,9 @@ mod tests {
             ("cat <<'END'\n@\nEND\n", "1\nEND\necho ran", None),
             ("true # @\n", "1\necho ran", Some("")),
         ] {
-            let checked = check_value(value, parse(script).1.contexts[0]).ok();
+            let check_result = check_value(value, parse(script).1.contexts[0]).ok();
             assert_eq!(
-                checked.map(|()| run("sh", script, value)).as_deref(),
+                check_result.map(|()| run("sh", script, value)).as_deref(),
                 output,
                 "{script}"
             );

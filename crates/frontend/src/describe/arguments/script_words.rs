@@ -1,4 +1,5 @@
-//! Expands the words of a script as bash does before it looks for files.
+//! Applies bash's brace expansion and quote removal to a script's words, so that the files they
+//! name can be found and uploaded.
 
 use muster_proto::os_text;
 
@@ -17,7 +18,7 @@ pub struct CommandWord {
 }
 
 impl CommandWord {
-    /// Creates a word that no shell reads.
+    /// Creates a word that is not subject to shell expansion.
     pub(crate) fn literal(text: String) -> CommandWord {
         CommandWord {
             text,
@@ -40,7 +41,7 @@ pub(super) fn with_inner_scripts(mut words: Vec<CommandWord>, depth: u32) -> Vec
     if depth < SCRIPT_DEPTH_MAX {
         let texts: Vec<&str> = words.iter().map(|word| word.text.as_str()).collect();
         let inner = script_positions(&texts).into_iter();
-        let inner = Vec::from_iter(inner.flat_map(|at| words_of_text(texts[at], depth + 1)));
+        let inner = Vec::from_iter(inner.flat_map(|position| words_of_text(texts[position], depth + 1)));
         words.extend(inner);
     }
     words
@@ -51,28 +52,28 @@ pub(super) fn expand(word: &Word, script: &Script, values: &[Vec<String>]) -> Ve
     if word.is_computed {
         return Vec::new();
     }
-    let (mut split, mut last) = (Vec::new(), Vec::new());
+    let (mut fields, mut current_field) = (Vec::new(), Vec::new());
     for part in &word.parts {
         let WordPart::Placeholder(index) = *part else {
-            last.push(*part);
+            current_field.push(*part);
             continue;
         };
-        for (at, value) in values.get(index).into_iter().flatten().enumerate() {
+        for (position, value) in values.get(index).into_iter().flatten().enumerate() {
             match script.contexts[index] {
-                _ if at == 0 => {}
-                Context::Plain => split.push(std::mem::take(&mut last)),
+                _ if position == 0 => {}
+                Context::Plain => fields.push(std::mem::take(&mut current_field)),
                 Context::Double
                 | Context::Single
                 | Context::Escaped
                 | Context::Arithmetic
                 | Context::Literal
-                | Context::Comment => last.push(WordPart::Quoted(' ')),
+                | Context::Comment => current_field.push(WordPart::Quoted(' ')),
             }
-            last.extend(value.chars().map(WordPart::Quoted));
+            current_field.extend(value.chars().map(WordPart::Quoted));
         }
     }
-    split.push(last);
-    let expanded = split.into_iter().flat_map(expand_braces);
+    fields.push(current_field);
+    let expanded = fields.into_iter().flat_map(expand_braces);
     expanded
         .map(|parts| to_command_word(&parts, word))
         .collect()
@@ -90,10 +91,10 @@ fn to_command_word(parts: &[WordPart], word: &Word) -> CommandWord {
             WordPart::Placeholder(_) => {}
         }
     }
-    let has_set = pattern
+    let has_bracket_class = pattern
         .split_once('[')
         .is_some_and(|(_, rest)| rest.contains(']'));
-    let is_pattern = has_set || pattern.contains(['*', '?']);
+    let is_pattern = has_bracket_class || pattern.contains(['*', '?']);
     CommandWord {
         text: text_of(parts),
         pattern: is_pattern.then_some(pattern),
@@ -124,18 +125,18 @@ fn expand_braces(word: Vec<WordPart>) -> Vec<Vec<WordPart>> {
 
 /// Performs the brace expansion whose closing brace comes first.
 fn expand_first(word: &[WordPart]) -> Option<Vec<Vec<WordPart>>> {
-    let mut opened = Vec::new();
+    let mut open_braces = Vec::new();
     for (close, part) in word.iter().enumerate() {
         if *part == WordPart::Bare('{') {
-            opened.push(close);
+            open_braces.push(close);
         } else if *part == WordPart::Bare('}')
-            && let Some(open) = opened.pop()
+            && let Some(open) = open_braces.pop()
         {
-            let inside = &word[open + 1..close];
-            let items = inside.split(|part| *part == WordPart::Bare(','));
+            let content = &word[open + 1..close];
+            let items = content.split(|part| *part == WordPart::Bare(','));
             let items = Some(Vec::from_iter(items.map(<[_]>::to_vec)));
             let items = items.filter(|items| items.len() > 1);
-            if let Some(items) = items.or_else(|| sequence(&text_of(inside))) {
+            if let Some(items) = items.or_else(|| sequence(&text_of(content))) {
                 let join = |item: Vec<_>| [&word[..open], &item, &word[close + 1..]].concat();
                 return Some(items.into_iter().map(join).collect());
             }
@@ -144,11 +145,11 @@ fn expand_first(word: &[WordPart]) -> Option<Vec<Vec<WordPart>>> {
     None
 }
 
-/// Returns the items of `1..3`, `01..10..2` or `a..c`.
+/// Expands a sequence expression such as `1..3`, `01..10..2` or `a..c`.
 fn sequence(text: &str) -> Option<Vec<Vec<WordPart>>> {
-    let mut ends = text.split("..");
-    let (first, last) = (ends.next()?, ends.next()?);
-    let step = ends.next().map_or(Ok(1), str::parse::<i32>).ok()?;
+    let mut bounds = text.split("..");
+    let (first, last) = (bounds.next()?, bounds.next()?);
+    let step = bounds.next().map_or(Ok(1), str::parse::<i32>).ok()?;
     let values = |first: i32, last: i32| {
         let direction = if first <= last { 1 } else { -1 };
         let offsets = (0..=first.abs_diff(last)).step_by(step.unsigned_abs().max(1) as usize);
@@ -182,5 +183,5 @@ fn sequence(text: &str) -> Option<Vec<Vec<WordPart>>> {
 /// The maximum number of brace expansion steps per word. Files named by further items are not
 /// uploaded.
 const EXPANSIONS_MAX: usize = 20_000;
-/// The deepest nesting of scripts that is parsed.
+/// Maximum depth to which nested scripts are parsed.
 const SCRIPT_DEPTH_MAX: u32 = 3;

@@ -2,10 +2,10 @@
 
 use super::script_variables::Dialect;
 
-/// The shell of a command line.
+/// The shell that runs a shell command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Shell {
-    /// The program of `--shell` and its options; none for the default of the front end.
+    /// The program and options from `--shell`. Empty for the default shell.
     chosen: Vec<String>,
 }
 
@@ -15,14 +15,14 @@ impl Shell {
     /// # Errors
     /// Fails if the text names no program.
     pub fn parse(text: &str) -> Result<Shell, String> {
-        let chosen = shlex::split(text)
-            .filter(|words| words.first().is_some_and(|program| !program.is_empty()));
-        let mut chosen = chosen.ok_or("expected a program such as zsh, or 'bash -o pipefail'")?;
-        // Bash reads `~/.bashrc` if it believes that sshd started it.
-        if base_name(&chosen[0]) == "bash" {
-            chosen.insert(1, "--norc".to_owned());
+        let command = shlex::split(text)
+            .filter(|arguments| arguments.first().is_some_and(|program| !program.is_empty()));
+        let mut command = command.ok_or("expected a program such as zsh, or 'bash -o pipefail'")?;
+        // Pass `--norc`, because bash reads `~/.bashrc` if it believes that sshd started it.
+        if base_name(&command[0]) == "bash" {
+            command.insert(1, "--norc".to_owned());
         }
-        Ok(Shell { chosen })
+        Ok(Shell { chosen: command })
     }
 
     /// Returns whether the user has not chosen a shell.
@@ -33,10 +33,10 @@ impl Shell {
     /// Returns the arguments that precede a shell command. The default is `sh -c`, which a worker
     /// replaces if the task's template prefers bash.
     pub fn words(&self) -> Vec<String> {
-        let mut words = self.chosen.clone();
-        words.extend(words.is_empty().then(|| "sh".to_owned()));
-        words.push("-c".to_owned());
-        words
+        let mut arguments = self.chosen.clone();
+        arguments.extend(arguments.is_empty().then(|| "sh".to_owned()));
+        arguments.push("-c".to_owned());
+        arguments
     }
 
     pub(super) fn dialect(&self) -> Dialect {
@@ -52,8 +52,8 @@ impl Shell {
     }
 }
 
-/// Returns whether a single-argument command is a shell command, because it cannot be a program
-/// name.
+/// Returns whether a command given as one string is shell code, that is, contains whitespace or
+/// shell metacharacters.
 pub fn is_shell_line(word: &str) -> bool {
     let is_special =
         |character: char| character.is_whitespace() || "|&;<>()$`\"'*?#~=%!".contains(character);
@@ -61,32 +61,32 @@ pub fn is_shell_line(word: &str) -> bool {
 }
 
 /// Returns the positions of scripts in a command: `TEXT` in each `sh OPTIONS -c TEXT`.
-pub(super) fn script_positions(words: &[impl AsRef<str>]) -> Vec<usize> {
-    let shells = (0..words.len()).filter(|at| is_posix_shell(words[*at].as_ref()));
+pub(super) fn script_positions(arguments: &[impl AsRef<str>]) -> Vec<usize> {
+    let shells = (0..arguments.len()).filter(|index| is_posix_shell(arguments[*index].as_ref()));
     shells
-        .filter_map(|at| find_script_operand(words, at))
+        .filter_map(|index| find_script_operand(arguments, index))
         .collect()
 }
 
-/// Returns the position of the first operand of the shell at `shell`, if its options include `-c`.
-fn find_script_operand(words: &[impl AsRef<str>], shell: usize) -> Option<usize> {
-    let (mut at, mut has_script) = (shell + 1, false);
+/// Returns the index of the script, if the shell at index `shell` is called with `-c`.
+fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<usize> {
+    let (mut index, mut has_script) = (shell + 1, false);
     loop {
-        let word = words.get(at)?.as_ref();
+        let word = arguments.get(index)?.as_ref();
         let letters = word.strip_prefix(['-', '+']);
         let letters = letters.filter(|letters| {
             letters
                 .chars()
                 .all(|letter| letter.is_alphanumeric() || letter == '-')
         });
-        at += match letters {
-            None => return has_script.then_some(at),
-            Some("" | "-") => return Some(at + 1).filter(|at| has_script && *at < words.len()),
+        index += match letters {
+            None => return has_script.then_some(index),
+            Some("" | "-") => return Some(index + 1).filter(|index| has_script && *index < arguments.len()),
             Some("-rcfile" | "-init-file") => 2,
             Some(long) if long.starts_with('-') => 1,
             Some(letters) => {
                 has_script |= letters.contains('c');
-                // Each `o` and `O` takes the name of an option.
+                // Skip one more argument for each `o` or `O`, which takes an option name.
                 1 + letters.matches(['o', 'O']).count()
             }
         };
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_script_is_found_behind_any_options_of_its_shell() {
-        for (command, wanted) in [
+        for (command, expected) in [
             ("sh -c S", Some(2)),
             ("bash -euo pipefail -c S x", Some(4)),
             ("bash -l -c S", Some(3)),
@@ -131,8 +131,8 @@ mod tests {
             ("bash --norc script.sh", None),
             ("bash -c", None),
         ] {
-            let words: Vec<&str> = command.split(' ').collect();
-            assert_eq!(script_positions(&words).pop(), wanted, "{command}");
+            let arguments: Vec<&str> = command.split(' ').collect();
+            assert_eq!(script_positions(&arguments).pop(), expected, "{command}");
         }
     }
 }

@@ -1,4 +1,7 @@
-//! Sources of arguments, and the combinations that become tasks.
+//! Argument lists, and the combinations of them that become tasks.
+//!
+//! A `Column` is one list, such as the values after `:::`. A `Group` zips columns together.
+//! `ArgumentSources` is the Cartesian product of the groups, and yields one `Row` per task.
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::RandomState;
@@ -13,7 +16,7 @@ use super::text_file;
 /// One list of arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Column {
-    /// Values as given.
+    /// An explicit list of values.
     Listed {
         /// The name by which placeholders refer to the column.
         name: Option<String>,
@@ -23,7 +26,8 @@ pub enum Column {
     Numbers { first: u64, step: u64, count: u64 },
     /// The values of several columns, one column after the other.
     Joined(Vec<Column>),
-    /// One part of each entry of a list. An entry may have too few parts.
+    /// One field of each entry of a list that `--colsep` has split. `None` where an entry has too
+    /// few fields.
     Divided {
         /// The name by which placeholders refer to the column.
         name: Option<String>,
@@ -50,13 +54,14 @@ pub struct Group {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ArgumentSources {
     groups: Vec<Group>,
-    /// The changes of selection and order, oldest first.
+    /// The selections and reorderings, in the order in which they were applied.
     orders: Vec<RowOrder>,
-    /// The number of combinations that a task takes, if it takes more than one.
+    /// The number of combinations per task (`-N`), if greater than one.
     combinations_per_task: Option<u64>,
     /// Whether the placeholders of GNU parallel's `--plus` are filled.
     has_plus: bool,
-    /// The names of values that follow the arguments of each row. `{}` does not stand for them.
+    /// The names of extra values, such as formatted numbers, appended to each row. `{}` does not
+    /// include them.
     derived_names: Vec<String>,
     derived_rows: Vec<Vec<String>>,
 }
@@ -64,11 +69,11 @@ pub struct ArgumentSources {
 /// The arguments of one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// Counted from 1.
+    /// The row number, counted from 1.
     pub number: u64,
-    /// One value of each column that has one in this row.
+    /// The value from each column. Missing trailing values are omitted.
     pub values: Vec<String>,
-    /// The values as the user gave them, if some have other names in a sandbox.
+    /// The values as the user typed them, if some were renamed for the sandbox. Otherwise empty.
     pub(super) given: Vec<String>,
 }
 
@@ -82,19 +87,19 @@ impl Column {
         }
     }
 
-    pub(super) fn get(&self, at: u64) -> Option<String> {
+    pub(super) fn get(&self, index: u64) -> Option<String> {
         match self {
-            Column::Listed { values, .. } => values.get(usize::try_from(at).ok()?).cloned(),
-            Column::Divided { values, .. } => values.get(usize::try_from(at).ok()?)?.clone(),
-            Column::Repeated { column, period, .. } => column.get(at.checked_rem(*period)?),
-            Column::Numbers { first, step, .. } => Some((first + step * at).to_string()),
+            Column::Listed { values, .. } => values.get(usize::try_from(index).ok()?).cloned(),
+            Column::Divided { values, .. } => values.get(usize::try_from(index).ok()?)?.clone(),
+            Column::Repeated { column, period, .. } => column.get(index.checked_rem(*period)?),
+            Column::Numbers { first, step, .. } => Some((first + step * index).to_string()),
             Column::Joined(parts) => {
-                let mut left = at;
+                let mut remainder = index;
                 for part in parts {
-                    if left < part.len() {
-                        return part.get(left);
+                    if remainder < part.len() {
+                        return part.get(remainder);
                     }
-                    left -= part.len();
+                    remainder -= part.len();
                 }
                 None
             }
@@ -126,14 +131,14 @@ impl Column {
             }
             let values = parts
                 .iter()
-                .flat_map(|part| (0..part.len()).filter_map(|at| part.get(at)));
+                .flat_map(|part| (0..part.len()).filter_map(|index| part.get(index)));
             return Ok(Column::unnamed(values.collect()));
         }
         let (range, step) = text.split_once(':').unwrap_or((text, "1"));
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let number = |text: &str| text.parse::<u64>().map_err(|_| invalid());
         let (first, last, step) = (number(first)?, number(last)?, number(step)?);
-        // The last number is computed from the first when it is wanted; it must not wrap.
+        // Reject `u64::MAX`, so that computing the count and the values cannot overflow.
         if first > last || step == 0 || last == u64::MAX {
             return Err(invalid());
         }
@@ -153,7 +158,6 @@ impl Column {
         Column::unnamed(values.map(str::to_owned).collect())
     }
 
-    /// A column without a name.
     pub fn unnamed(values: Vec<String>) -> Column {
         Column::Listed { name: None, values }
     }
@@ -232,11 +236,11 @@ impl Group {
 fn split_column(entries: &[String], separator: &ColumnSeparator) -> Vec<Column> {
     let rows: Vec<Vec<&str>> = entries.iter().map(|entry| separator.split(entry)).collect();
     let width = rows.iter().map(Vec::len).max().unwrap_or(1);
-    let column = |at: usize| Column::Divided {
+    let column = |index: usize| Column::Divided {
         name: None,
         values: Vec::from_iter(
             rows.iter()
-                .map(|row| row.get(at).map(|field| (*field).to_owned())),
+                .map(|row| row.get(index).map(|field| (*field).to_owned())),
         ),
     };
     (0..width).map(column).collect()
@@ -256,20 +260,20 @@ impl Row {
 
     /// Creates the row with this number, counted from 1.
     pub fn new(number: u64, values: Vec<String>) -> Row {
-        let given = Vec::new();
+        let typed_values = Vec::new();
         Row {
             number,
             values,
-            given,
+            given: typed_values,
         }
     }
 
-    /// Returns the row whose arguments are `values` in a sandbox.
+    /// Returns a copy with the sandbox paths in `values`, remembering the original values.
     #[must_use]
     pub fn renamed(&self, values: Vec<String>) -> Row {
-        let given = (values != self.values).then(|| self.values.clone());
+        let typed_values = (values != self.values).then(|| self.values.clone());
         Row {
-            given: given.unwrap_or_default(),
+            given: typed_values.unwrap_or_default(),
             ..Row::new(self.number, values)
         }
     }
@@ -296,7 +300,7 @@ impl ArgumentSources {
         self.combinations_per_task = Some(count).filter(|count| *count > 1);
     }
 
-    /// Lets placeholders have the forms of GNU parallel's `--plus`.
+    /// Enables the extra placeholders of GNU parallel's `--plus`.
     pub fn enable_plus(&mut self) {
         self.has_plus = true;
     }
@@ -389,44 +393,45 @@ impl ArgumentSources {
 
     /// Returns the position, counted from 0, of the task with this number.
     pub fn place_of(&self, number: u64) -> Option<u64> {
-        let at = number
+        let index = number
             .checked_sub(1)
-            .filter(|at| *at < self.unselected_len())?;
+            .filter(|index| *index < self.unselected_len())?;
         self.orders
             .iter()
-            .try_fold(at, |at, order| order.place_after(at))
+            .try_fold(index, |index, order| order.place_after(index))
     }
 
-    /// Returns the number of arguments of a task.
+    /// Returns the number of arguments per task.
     pub fn width(&self) -> usize {
         self.columns().count() * self.combinations_per_task.unwrap_or(1) as usize
     }
 
-    /// Returns the arguments of the task at `at`, counted from 0; `None` past the end.
-    pub fn row(&self, at: u64) -> Option<Row> {
-        if at >= self.len() {
+    /// Returns the arguments of the task at `index`, counted from 0; `None` past the end.
+    pub fn row(&self, index: u64) -> Option<Row> {
+        if index >= self.len() {
             return None;
         }
-        let at = self
+        let index = self
             .orders
             .iter()
-            .try_rfold(at, |at, order| order.place_before(at))?;
-        self.row_of(at + 1)
+            .try_rfold(index, |index, order| order.place_before(index))?;
+        self.row_of(index + 1)
     }
 
     /// Returns the arguments of the task with this number, whether it is selected or not.
     pub fn row_of(&self, number: u64) -> Option<Row> {
-        let at = number
+        let index = number
             .checked_sub(1)
-            .filter(|at| *at < self.unselected_len())?;
+            .filter(|index| *index < self.unselected_len())?;
         let count = self.combinations_per_task.unwrap_or(1);
-        let combinations = at * count..(at + 1).saturating_mul(count).min(self.combinations());
+        let combinations = index * count..(index + 1).saturating_mul(count).min(self.combinations());
         let mut values = Vec::new();
-        for mut left in combinations.rev() {
+        for mut remainder in combinations.rev() {
             for group in self.groups.iter().rev() {
-                let row = left % group.len();
-                left /= group.len();
-                // A missing value keeps its place if a later column has one.
+                let row = remainder % group.len();
+                remainder /= group.len();
+                // Pad a missing value with an empty string if a later column has a value, so that
+                // positions do not shift.
                 for column in group.columns.iter().rev() {
                     values.extend(column.get(row).or((!values.is_empty()).then(String::new)));
                 }
@@ -435,7 +440,7 @@ impl ArgumentSources {
         values.reverse();
         values.extend(
             self.derived_rows
-                .get(at as usize)
+                .get(index as usize)
                 .into_iter()
                 .flatten()
                 .cloned(),
@@ -443,34 +448,34 @@ impl ArgumentSources {
         Some(Row::new(number, values))
     }
 
-    /// Returns the name of the column at `at`, counted from 0, if it has one.
-    pub fn name_of(&self, at: usize) -> Option<&str> {
-        self.columns().nth(at).and_then(Column::name)
+    /// Returns the name of the column at `index`, counted from 0, if it has one.
+    pub fn name_of(&self, index: usize) -> Option<&str> {
+        self.columns().nth(index).and_then(Column::name)
     }
 
     /// Returns the index of the column with this name.
     pub(super) fn find(&self, name: &str) -> Option<usize> {
         let is_exact = |column: &Column| column.name() == Some(name);
-        let is_same = |column: &Column| {
-            let called = column.name().unwrap_or_default().to_lowercase();
-            !name.trim().is_empty() && called == name.trim().to_lowercase()
+        let matches_ignoring_case = |column: &Column| {
+            let column_name = column.name().unwrap_or_default().to_lowercase();
+            !name.trim().is_empty() && column_name == name.trim().to_lowercase()
         };
         let exact = self.columns().position(is_exact);
         let derived =
-            || Some(self.width() + self.derived_names.iter().position(|known| known == name)?);
+            || Some(self.width() + self.derived_names.iter().position(|candidate| candidate == name)?);
         let found = exact.filter(|_| !name.is_empty()).or_else(derived);
-        found.or_else(|| self.columns().position(is_same))
+        found.or_else(|| self.columns().position(matches_ignoring_case))
     }
 
-    /// Returns the name of a column that differs from `name` by a typing error.
+    /// Returns the column name of which `name` is most likely a misspelling.
     pub(super) fn nearest(&self, name: &str) -> Option<&str> {
         let name = name.trim().to_lowercase();
         let names = self.columns().filter_map(Column::name);
-        let near = names.filter_map(|known| {
-            let distance = strsim::osa_distance(&known.to_lowercase(), &name);
-            (distance <= 2 && distance * 3 <= name.chars().count()).then_some((distance, known))
+        let close_matches = names.filter_map(|candidate| {
+            let distance = strsim::osa_distance(&candidate.to_lowercase(), &name);
+            (distance <= 2 && distance * 3 <= name.chars().count()).then_some((distance, candidate))
         });
-        near.min().map(|(_, known)| known)
+        close_matches.min().map(|(_, candidate)| candidate)
     }
 
     fn columns(&self) -> impl Iterator<Item = &Column> {
@@ -533,8 +538,8 @@ fn read_list(
     Ok(parse_list(&text))
 }
 
-/// The most numbers of a comma-separated array that are stored as a list. Larger arrays are
-/// computed on demand.
+/// Maximum length at which a comma-separated array is stored as a list. Larger arrays are computed
+/// on demand.
 const LISTED_NUMBERS_MAX: u64 = 1_000_000;
 
 /// A word that begins a source, such as `:::`.

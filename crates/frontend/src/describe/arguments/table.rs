@@ -1,8 +1,9 @@
 //! Reads argument tables that were written by hand or exported from a spreadsheet.
 //!
-//! `records` divides the text into fields. `layout` chooses the separator and the header. `cells`
-//! looks at the values. No row of data is dropped, and only decimal commas change a value. If a
-//! table is ambiguous, a warning or an error names the option that resolves the ambiguity.
+//! `records` splits the text into fields, `layout` detects the separator and the header, and
+//! `cells` checks the values. Data rows are never dropped, and values change only when decimal
+//! commas are converted. If a table is ambiguous, a warning or an error names the option that
+//! resolves the ambiguity.
 
 mod cells;
 mod layout;
@@ -29,7 +30,7 @@ pub struct TableOptions {
     pub cells: Cells,
 }
 
-/// The place of a header.
+/// Where the header row is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HeaderPlace {
     /// Not specified. A table's header is detected, and a list has no header.
@@ -37,13 +38,13 @@ pub enum HeaderPlace {
     Unknown,
     /// The first entry of each list, and the first row of a table.
     First,
-    /// The first row of a table from this line on, counted from 1.
+    /// The first table row at or after this line, counted from 1.
     Line(u64),
     /// There is no header.
     Absent,
 }
 
-/// The way in which the values of a table are read.
+/// How cell values are interpreted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cells {
     /// The separator decides whether commas are decimal marks. Doubtful values are reported.
@@ -84,8 +85,8 @@ impl TableDoubt {
     }
 }
 
-/// Reads a table of arguments, and returns its columns and the warnings. `used_names` are the names
-/// and positions in the braces of the command, which show which row is the header.
+/// Reads a table of arguments, and returns its columns and any warnings. `used_names` are the
+/// column names and positions in the command's placeholders, which help to identify the header.
 ///
 /// # Errors
 /// Fails if `text` is not a table, its rows differ in width, or a number is ambiguous.
@@ -97,18 +98,18 @@ pub fn read_table(
 ) -> Result<(Group, Vec<String>), InvalidArguments> {
     let (layout, warnings) = read(file, text, options, Purpose::Arguments(used_names))?;
     let encode =
-        |record: &Record, at: usize| os_text::encode(record.text(at).as_bytes()).into_owned();
-    let column = |at| Column::Listed {
-        name: layout.header.as_ref().map(|header| encode(header, at)),
-        values: layout.rows.iter().map(|row| encode(row, at)).collect(),
+        |record: &Record, index: usize| os_text::encode(record.text(index).as_bytes()).into_owned();
+    let column = |index| Column::Listed {
+        name: layout.header.as_ref().map(|header| encode(header, index)),
+        values: layout.rows.iter().map(|row| encode(row, index)).collect(),
     };
     let columns = (0..layout.width).map(column).collect();
     let is_table = true;
     Ok((Group { columns, is_table }, warnings))
 }
 
-/// Reads a table of the simulator, and returns it as plain CSV with the warnings. Its rows may be
-/// short, and lines that begin with `#` are comments.
+/// Reads a table of measurements for the simulator, and returns it as standard CSV with any
+/// warnings. Rows may be short, and lines that begin with `#` are comments.
 ///
 /// # Errors
 /// Fails if `text` is not a table, a row has units or totals, or a number is ambiguous.
@@ -117,15 +118,15 @@ pub fn read_measurements(
     text: &str,
 ) -> Result<(String, Vec<String>), InvalidArguments> {
     let (layout, warnings) = read(file, text, &TableOptions::default(), Purpose::Measurements)?;
-    let mut plain = csv::WriterBuilder::new()
+    let mut output = csv::WriterBuilder::new()
         .flexible(true)
         .from_writer(Vec::new());
     for record in layout.header.iter().chain(&layout.rows) {
         // Writing to memory cannot fail.
-        drop(plain.write_record(record.fields.iter().map(|field| &field.text)));
+        drop(output.write_record(record.fields.iter().map(|field| &field.text)));
     }
-    let plain = plain.into_inner().unwrap_or_default();
-    Ok((String::from_utf8_lossy(&plain).into_owned(), warnings))
+    let output = output.into_inner().unwrap_or_default();
+    Ok((String::from_utf8_lossy(&output).into_owned(), warnings))
 }
 
 fn read(
@@ -134,10 +135,10 @@ fn read(
     options: &TableOptions,
     purpose: Purpose<'_>,
 ) -> Result<(Layout, Vec<String>), InvalidArguments> {
-    let error = |doubt: TableDoubt| doubt.into_error(file, purpose);
+    let to_error = |ambiguity: TableDoubt| ambiguity.into_error(file, purpose);
     let text = decode_table(text).map_err(|line| {
         let cause = "its encoding is neither UTF-8 nor UTF-16";
-        error(TableDoubt::new(
+        to_error(TableDoubt::new(
             line as u64,
             cause,
             "save the table as UTF-8",
@@ -146,7 +147,7 @@ fn read(
     let no_table = || InvalidArguments::NoTable {
         file: file.to_owned(),
     };
-    let (mut layout, mut doubts) = layout::find(&text, options, purpose).ok_or_else(no_table)?;
+    let (mut layout, mut ambiguities) = layout::find(&text, options, purpose).ok_or_else(no_table)?;
     if let (Some(row), Purpose::Arguments(_)) = (layout.ragged_row(), purpose) {
         return Err(InvalidArguments::Ragged {
             file: file.to_owned(),
@@ -156,16 +157,16 @@ fn read(
         });
     }
     if options.cells != Cells::Verbatim {
-        doubts.extend(cells::convert_decimal_commas(&mut layout, options.cells).map_err(error)?);
+        ambiguities.extend(cells::convert_decimal_commas(&mut layout, options.cells).map_err(to_error)?);
         match (purpose, cells::find_row_without_data(&layout)) {
-            (Purpose::Measurements, Some(doubt)) => return Err(error(doubt)),
+            (Purpose::Measurements, Some(ambiguity)) => return Err(to_error(ambiguity)),
             (Purpose::Measurements, None) => {}
-            (Purpose::Arguments(_), doubt) => {
-                doubts.extend(doubt);
-                doubts.extend(cells::find_misleading_value(&layout));
+            (Purpose::Arguments(_), ambiguity) => {
+                ambiguities.extend(ambiguity);
+                ambiguities.extend(cells::find_misleading_value(&layout));
             }
         }
     }
-    let warnings = doubts.into_iter().map(|doubt| error(doubt).to_string());
+    let warnings = ambiguities.into_iter().map(|ambiguity| to_error(ambiguity).to_string());
     Ok((layout, warnings.collect()))
 }

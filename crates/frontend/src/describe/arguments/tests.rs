@@ -12,9 +12,9 @@ fn expanded(line: &[&str]) -> Vec<Vec<String>> {
 }
 
 fn lines(command: &[String], sources: &ArgumentSources) -> Vec<Vec<String>> {
-    let words = CommandPattern::new(command, sources).or_appending(sources);
+    let pattern = CommandPattern::new(command, sources).or_appending(sources);
     (0..sources.len())
-        .map(|at| words.fill(&sources.row(at).expect("a row below the length")))
+        .map(|index| pattern.fill(&sources.row(index).expect("a row below the length")))
         .collect()
 }
 
@@ -146,7 +146,7 @@ fn placeholders_select_parts_of_a_path() {
 
 #[test]
 fn substitution_preserves_word_boundaries_and_other_braces() {
-    for (word, fill_placeholder_words) in [
+    for (word, expected) in [
         ("<{}>", "<x y>"),
         ("{}{}", "x yx y"),
         ("{ {} }", "{ x y }"),
@@ -169,7 +169,7 @@ fn substitution_preserves_word_boundaries_and_other_braces() {
         let line = ["e", word, "{#}", ":::", "x y"];
         assert_eq!(
             expanded(&line),
-            [["e", fill_placeholder_words, "1"]],
+            [["e", expected, "1"]],
             "{word:?}"
         );
     }
@@ -251,7 +251,7 @@ fn braces_of_other_languages_stay_text_without_a_warning() {
 #[test]
 fn invalid_placeholders_cause_an_error_or_warning() {
     let sources = table("sample,n\nliver,3\n");
-    for (text, is_refused, wanted) in [
+    for (text, is_refused, expected) in [
         ("e {= $_=uc =}", true, "Perl"),
         ("e {= s/(?=a)/b/ =}", true, "Perl"),
         ("e {= s/a/$x/ =}", true, "Perl"),
@@ -270,10 +270,10 @@ fn invalid_placeholders_cause_an_error_or_warning() {
         ("e {sample} {n:.2f}", false, "{n:.2f}"),
     ] {
         let line = CommandPattern::shell_line(text, Shell::default(), &sources);
-        let checked = check_notation(&line, &[], &sources);
-        assert_eq!(checked.is_err(), is_refused, "{text}");
-        let said = checked.map_or_else(|error| error.to_string(), |warnings| warnings.concat());
-        assert!(said.contains(wanted), "{text}: {said}");
+        let result = check_notation(&line, &[], &sources);
+        assert_eq!(result.is_err(), is_refused, "{text}");
+        let message = result.map_or_else(|error| error.to_string(), |warnings| warnings.concat());
+        assert!(message.contains(expected), "{text}: {message}");
     }
 }
 
@@ -318,12 +318,12 @@ fn the_words_of_a_line_are_those_that_bash_reads() {
             line.own_words(&sources.row(0).unwrap()),
         ]
         .concat();
-        let shown = |word: &CommandWord| {
+        let render = |word: &CommandWord| {
             format!("{}{}", word.text, word.pattern.as_ref().map_or("", |_| "?"))
         };
-        Vec::from_iter(words.iter().map(shown)).join("|")
+        Vec::from_iter(words.iter().map(render)).join("|")
     };
-    for (text, wanted) in [
+    for (text, expected) in [
         (
             "cat 'a b' <in|sort -k\"2\" &>out;x # no",
             "cat|a b|in|sort|-k2|out|x",
@@ -344,13 +344,13 @@ fn the_words_of_a_line_are_those_that_bash_reads() {
         ),
         ("plot <<END\nload \"d.txt\"\nEND", "plot|load|d.txt|END"),
     ] {
-        assert_eq!(words(text), wanted, "{text}");
+        assert_eq!(words(text), expected, "{text}");
     }
 }
 
 #[test]
 fn a_separator_is_a_pattern_unless_every_entry_contains_it() {
-    for (separator, entry, wanted, warns) in [
+    for (separator, entry, expected, warns) in [
         (" +", "a   b", "a|b", false),
         ("|", "a| b", "a|b", false),
         (".", "a.b", "a|b", false),
@@ -365,7 +365,7 @@ fn a_separator_is_a_pattern_unless_every_entry_contains_it() {
         let row = ArgumentSources::new(vec![group]).unwrap().row(0).unwrap();
         assert_eq!(
             (row.values.join("|").as_str(), !warnings.is_empty()),
-            (wanted, warns),
+            (expected, warns),
             "{separator}"
         );
     }
@@ -387,14 +387,14 @@ fn arrays_are_generated_lazily() {
         let sources =
             ArgumentSources::new(vec![Column::parse_array(text).expect(text).into()]).expect("few");
         (0..sources.len())
-            .filter_map(|at| sources.row(at))
+            .filter_map(|index| sources.row(index))
             .map(|row| row.values.concat())
             .collect()
     };
     assert_eq!(parse_array("1-3"), ["1", "2", "3"]);
     assert_eq!(parse_array("0-10:5"), ["0", "5", "10"]);
     assert_eq!(parse_array("7"), ["7"]);
-    for wrong in [
+    for invalid in [
         "",
         "a",
         "3-1",
@@ -404,7 +404,7 @@ fn arrays_are_generated_lazily() {
         "1-2-3",
         "1-18446744073709551615",
     ] {
-        assert!(Column::parse_array(wrong).is_err(), "{wrong:?}");
+        assert!(Column::parse_array(invalid).is_err(), "{invalid:?}");
     }
     let huge: Group = Column::parse_array("0-18446744073709551614")
         .expect("a range")
@@ -417,14 +417,14 @@ fn arrays_are_generated_lazily() {
 
 #[test]
 fn invalid_command_lines_are_reported() {
-    let told = |line: &[&str]| {
+    let error_message = |line: &[&str]| {
         let line: Vec<String> = line.iter().map(|&word| word.to_owned()).collect();
         split_command_line(&line, &mut no_files, &Column::parse_lines)
             .expect_err("a mistake")
             .to_string()
     };
-    assert!(told(&[]).contains("no command"));
-    assert!(told(&[":::", "a"]).contains("no command"));
-    assert!(told(&["e", ":::+", "a"]).contains(":::+ needs an earlier :::"));
-    assert!(told(&["e", "::::", "gone"]).contains("gone"));
+    assert!(error_message(&[]).contains("no command"));
+    assert!(error_message(&[":::", "a"]).contains("no command"));
+    assert!(error_message(&["e", ":::+", "a"]).contains(":::+ needs an earlier :::"));
+    assert!(error_message(&["e", "::::", "gone"]).contains("gone"));
 }

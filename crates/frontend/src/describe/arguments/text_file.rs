@@ -1,4 +1,5 @@
-//! Decodes text files as editors and spreadsheets save them.
+//! Decodes text files from editors and spreadsheets, handling byte-order marks, UTF-16,
+//! Windows-1252 and all line endings.
 
 use encoding_rs::{UTF_16BE, UTF_16LE, WINDOWS_1252};
 use muster_proto::os_text;
@@ -6,16 +7,16 @@ use muster_proto::os_text;
 /// Returns the text of a list without a byte-order mark. Invalid UTF-8 is preserved, because it may
 /// be part of a file name.
 fn decode_list(text: &str) -> String {
-    let plain = || text.strip_prefix('\u{feff}').unwrap_or(text).to_owned();
-    decode_utf_16(&os_text::decode(text)).unwrap_or_else(plain)
+    let without_bom = || text.strip_prefix('\u{feff}').unwrap_or(text).to_owned();
+    decode_utf_16(&os_text::decode(text)).unwrap_or_else(without_bom)
 }
 
 fn is_blank(character: char) -> bool {
     matches!(character, ' ' | '\t' | '\r' | '\n')
 }
 
-/// Decodes a file that an editor or spreadsheet saved, and normalises its line endings. Invalid
-/// UTF-8 is encoded as in command lines.
+/// Decodes a text file and normalises its line endings. Invalid UTF-8 is preserved with the
+/// `os_text` encoding.
 pub fn plain_text(bytes: &[u8]) -> String {
     let text = decode_list(&os_text::encode(bytes));
     let text = text.trim_end_matches(is_blank);
@@ -45,9 +46,9 @@ pub(super) fn decode_table(text: &str) -> Result<String, usize> {
         Ok(text) => return Ok(text.to_owned()),
         Err(error) => error.valid_up_to(),
     };
-    let is_high = |at: usize| bytes.get(at).is_some_and(|byte| !byte.is_ascii());
-    let stands_alone = |at: usize| !is_high(at + 1) && (at == 0 || !is_high(at - 1));
-    let is_latin = (0..bytes.len()).all(|at| !is_high(at) || stands_alone(at));
+    let is_non_ascii = |index: usize| bytes.get(index).is_some_and(|byte| !byte.is_ascii());
+    let has_ascii_neighbours = |index: usize| !is_non_ascii(index + 1) && (index == 0 || !is_non_ascii(index - 1));
+    let is_latin = (0..bytes.len()).all(|index| !is_non_ascii(index) || has_ascii_neighbours(index));
     if is_latin {
         Ok(WINDOWS_1252.decode(bytes).0.into_owned())
     } else {

@@ -1,4 +1,6 @@
-//! The outputs that an ensemble's tasks declare. An existing file with a matching name may be the
+//! The output names and patterns that a run's tasks declare.
+//!
+//! They distinguish inputs from leftovers: an existing file that matches an output may be the
 //! result of an earlier run.
 
 use std::collections::{HashMap, HashSet};
@@ -12,9 +14,9 @@ use crate::describe::sandbox_path::is_pattern;
 #[derive(Debug, Default)]
 pub struct DeclaredOutputs {
     names: HashSet<String>,
-    /// The patterns, by their text before the first wildcard.
+    /// The patterns, keyed by their literal prefix.
     patterns: HashMap<String, Vec<String>>,
-    /// The directories above the outputs, and whether one of them has a wildcard.
+    /// All ancestor directories of the outputs.
     directories: HashSet<String>,
     has_pattern_directory: bool,
 }
@@ -34,9 +36,9 @@ impl DeclaredOutputs {
         let parts = text.split('/').filter(|part| !matches!(*part, "" | "."));
         let pattern = Vec::from_iter(parts).join("/");
         let prefix = normalize(pattern.split(['*', '?', '[']).next().unwrap_or_default());
-        let known = self.patterns.entry(prefix).or_default();
-        if !known.contains(&pattern) {
-            known.push(pattern);
+        let same_prefix = self.patterns.entry(prefix).or_default();
+        if !same_prefix.contains(&pattern) {
+            same_prefix.push(pattern);
         }
     }
 
@@ -45,7 +47,7 @@ impl DeclaredOutputs {
         self.names.contains(&normalize(path))
     }
 
-    /// Returns whether an output may lie below a directory.
+    /// Returns whether `directory` may contain an output.
     pub(crate) fn may_be_below(&self, directory: &str) -> bool {
         self.directories.contains(directory) || self.has_pattern_directory
     }
@@ -57,8 +59,10 @@ impl DeclaredOutputs {
             .any(|output| !output.trim_matches(['*', '/']).is_empty())
     }
 
-    /// Whether a `path` that the wildcard of a command matches is an output. An output that is
-    /// broader than the wildcard, as `*.fq` is for `s1_L*.fq`, also matches the inputs.
+    /// Returns whether `path`, which matches the command's glob `wildcard`, is an output.
+    ///
+    /// Output patterns that are broader than the glob are ignored, because they match inputs too.
+    /// For example, `*.fq` is broader than `s1_L*.fq`.
     pub(super) fn is_result_of(&self, wildcard: &str, path: &str) -> bool {
         let wildcard = wildcard.trim_start_matches("./");
         let is_broader =
@@ -66,12 +70,12 @@ impl DeclaredOutputs {
         self.has_name(path) || !self.covering(path).iter().all(is_broader)
     }
 
-    /// Returns the outputs that are `path`, match it, or are a directory above it.
+    /// Returns the outputs that equal `path`, match it, or are one of its ancestors.
     fn covering(&self, path: &str) -> Vec<&str> {
         let path = normalize(path);
         let names = with_directories(&path).filter_map(|ancestor| self.names.get(ancestor));
-        let ends = path.char_indices().map(|(at, _)| at).chain([path.len()]);
-        let patterns = ends
+        let prefix_lengths = path.char_indices().map(|(offset, _)| offset).chain([path.len()]);
+        let patterns = prefix_lengths
             .filter_map(|end| self.patterns.get(&path[..end]))
             .flatten();
         let patterns = patterns.filter(|pattern| PathPattern::new(pattern).covers(&path));

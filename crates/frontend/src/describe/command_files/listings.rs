@@ -34,7 +34,8 @@ impl Listings {
         }
     }
 
-    /// Returns what is known of the file at `path`, if the listing has its first component.
+    /// Returns the metadata of `path`. Skips the system call if its first component is not in the
+    /// cached listing.
     pub(crate) fn metadata(&self, path: &str) -> Option<fs::Metadata> {
         let first = path.trim_start_matches("./").split('/').next()?;
         let is_listed = matches!(first, ".." | "")
@@ -45,21 +46,21 @@ impl Listings {
         is_listed.then(|| fs::metadata(self.base.join(local_path(path))).ok())?
     }
 
-    /// Returns the paths that begin with `start`, and are in the same directory.
+    /// Returns the entries of `start`'s directory whose paths begin with `start`.
     pub(crate) fn starting_with(&self, start: &str) -> Vec<String> {
-        let (directory, prefix) = start.split_at(start.rfind('/').map_or(0, |at| at + 1));
+        let (directory, prefix) = start.split_at(start.rfind('/').map_or(0, |offset| offset + 1));
         self.select(directory, prefix, |_| true)
     }
 
-    /// Returns the paths that bash would put in the place of a pattern.
+    /// Expands a glob as bash would.
     pub(crate) fn matches(&self, pattern: &str) -> Vec<String> {
         let mut paths = vec![String::new()];
         for part in pattern.split_inclusive('/') {
             let name = part.trim_end_matches('/');
             let slash = &part[name.len()..];
-            let below = |directory: &String| self.matches_in(directory, name);
-            let found = paths.iter().flat_map(below).take(MATCHES_MAX);
-            paths = found.map(|path| path + slash).collect();
+            let expand_in = |directory: &String| self.matches_in(directory, name);
+            let matching = paths.iter().flat_map(expand_in).take(MATCHES_MAX);
+            paths = matching.map(|path| path + slash).collect();
         }
         paths.retain(|path| self.base.join(local_path(path)).exists());
         paths
@@ -70,9 +71,9 @@ impl Listings {
             return vec![format!("{directory}{}", unescape(name))];
         }
         let prefix = name.split(['*', '?', '[']).next().unwrap_or_default();
-        // Looking for the longest plain part is much faster than matching.
-        let before_set = name.split('[').next().unwrap_or_default();
-        let longest = before_set.split(['*', '?']).max_by_key(|part| part.len());
+        // Filter by the longest literal part first, which is much faster than glob matching.
+        let before_bracket = name.split('[').next().unwrap_or_default();
+        let longest = before_bracket.split(['*', '?']).max_by_key(|part| part.len());
         let (longest, pattern) = (
             unescape(longest.unwrap_or_default()),
             PathPattern::new(name),
@@ -89,14 +90,14 @@ impl Listings {
     ) -> Vec<String> {
         let names = self.names(directory);
         let from_prefix = &names[names.partition_point(|name| name.as_str() < prefix)..];
-        let found = from_prefix
+        let matching = from_prefix
             .iter()
             .take_while(|name| name.starts_with(prefix));
-        let found = found.filter(|name| is_wanted(name));
-        found.map(|name| format!("{directory}{name}")).collect()
+        let matching = matching.filter(|name| is_wanted(name));
+        matching.map(|name| format!("{directory}{name}")).collect()
     }
 
-    /// Returns the sorted names in a directory; none if it cannot be read.
+    /// Returns the sorted names in a directory, or an empty list if it cannot be read.
     fn names(&self, directory: &str) -> Arc<[String]> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(names) = cache.sorted_names.get(directory) {
@@ -127,16 +128,16 @@ impl Listings {
 
 /// Returns the directory before the first wildcard of a pattern, with its slash.
 pub(super) fn base_of(pattern: &str) -> String {
-    let plain = pattern.split(['*', '?', '[']).next().unwrap_or_default();
-    unescape(&plain[..plain.rfind('/').map_or(0, |at| at + 1)])
+    let literal_prefix = pattern.split(['*', '?', '[']).next().unwrap_or_default();
+    unescape(&literal_prefix[..literal_prefix.rfind('/').map_or(0, |offset| offset + 1)])
 }
 
-/// Returns a plain part of a pattern as the text of a path.
+/// Converts a literal part of a pattern to path text by removing its wildcard escapes.
 fn unescape(text: &str) -> String {
     os_text::encode(&os_text::decode(text)).into_owned()
 }
 
-/// The most names to cache, which take about 100 MB.
+/// Maximum number of cached names (about 100 MB).
 const CACHED_NAMES_MAX: usize = 2_000_000;
-/// The maximum number of matches for one pattern component. Far fewer would be uploaded.
+/// Maximum number of matches for one pattern component. This is far above the upload limit.
 const MATCHES_MAX: usize = 1_000_000;

@@ -11,11 +11,11 @@ use crate::describe::sandbox_path::local_path;
 /// Whether a path that a task's command line names is uploaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalEntry {
-    /// A file, or a directory up to the limit.
+    /// A file, or a directory within the size limits.
     Uploaded,
-    /// A directory above the limit.
+    /// A directory that is too large to upload automatically.
     Large,
-    /// No such file or directory, or the current directory or one of its ancestors.
+    /// The path does not exist, or is the current directory or one of its ancestors.
     None,
 }
 
@@ -64,8 +64,8 @@ impl LocalEntries {
         };
         let path = local_path(text);
         match self.missing.metadata(&path) {
-            Some(found) if found.is_file() => LocalEntry::Uploaded,
-            Some(found) if found.is_dir() => self.find_directory(current_dir, path),
+            Some(metadata) if metadata.is_file() => LocalEntry::Uploaded,
+            Some(metadata) if metadata.is_dir() => self.find_directory(current_dir, path),
             Some(_) | None => LocalEntry::None,
         }
     }
@@ -74,21 +74,21 @@ impl LocalEntries {
     pub(crate) fn is_directory(&self, path: &Path) -> bool {
         self.missing
             .metadata(path)
-            .is_some_and(|found| found.is_dir())
+            .is_some_and(|metadata| metadata.is_dir())
     }
 
     fn find_directory(&self, current_dir: &Path, path: PathBuf) -> LocalEntry {
-        let is_above = path
+        let is_ancestor = path
             .canonicalize()
             .is_ok_and(|path| current_dir.starts_with(path));
-        if is_above {
+        if is_ancestor {
             return LocalEntry::None;
         }
-        let mut known = self
+        let mut cache = self
             .small_directories
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if *known
+        if *cache
             .entry(path)
             .or_insert_with_key(|path| is_small(vec![path.clone()], 0, 0))
         {
@@ -99,7 +99,7 @@ impl LocalEntries {
     }
 }
 
-/// Returns whether files and directories together are within the limit for one directory.
+/// Returns whether `paths` together are within the upload limits for one directory.
 pub(super) fn is_within_limit(paths: &[String]) -> bool {
     if paths.len() as u64 > DIRECTORY_FILES_MAX {
         return false;
@@ -129,14 +129,14 @@ pub(super) fn describe_limit() -> String {
 fn is_small(mut pending: Vec<PathBuf>, mut bytes: u64, mut files: u64) -> bool {
     while let Some(path) = pending.pop() {
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
-            let Ok(found) = entry.metadata() else {
+            let Ok(metadata) = entry.metadata() else {
                 continue;
             };
             files += 1;
-            if found.is_dir() {
+            if metadata.is_dir() {
                 pending.push(entry.path());
             } else {
-                bytes += found.len();
+                bytes += metadata.len();
             }
             if bytes > DIRECTORY_BYTES_MAX || files > DIRECTORY_FILES_MAX {
                 return false;
@@ -149,5 +149,5 @@ fn is_small(mut pending: Vec<PathBuf>, mut bytes: u64, mut files: u64) -> bool {
 /// The maximum size of a directory that is uploaded because an argument names it. Copying this much
 /// takes about a second.
 const DIRECTORY_BYTES_MAX: u64 = 256 << 20;
-/// The most entries in a directory that is uploaded because an argument names it.
+/// Maximum number of entries in a directory that is uploaded because an argument names it.
 const DIRECTORY_FILES_MAX: u64 = 20_000;

@@ -15,7 +15,8 @@ pub(super) struct MissingNames(Mutex<HashMap<PathBuf, Directory>>);
 #[derive(Debug, Default)]
 struct Directory {
     misses: usize,
-    /// In lower case, because some file systems ignore case.
+    /// The directory's entries, once it has been listed. Lowercased, because some file systems
+    /// ignore case.
     names: Option<HashSet<OsString>>,
 }
 
@@ -77,6 +78,6 @@ fn list(directory: &Path, names_max: usize) -> Option<HashSet<OsString>> {
 }
 
 const MISSES_MIN: usize = 16;
-/// The names that a listing reads in about the time of one look-up.
+/// Roughly how many names can be listed in the time of one lookup.
 const NAMES_PER_MISS: usize = 256;
 const DIRECTORIES_MAX: usize = 4_096;

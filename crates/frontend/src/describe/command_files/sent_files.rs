@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use muster_proto::os_text;
 use serde::{Deserialize, Serialize};
 
-/// Paths on this host, and names in the sandbox. A directory stands for all that is below it.
+/// A set of uploaded paths, both local paths and their names in the task's sandbox. A directory
+/// includes everything below it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentFiles(BTreeSet<String>);
 
@@ -13,18 +14,18 @@ impl SentFiles {
     /// Whether `path`, or a directory above it, is in the set.
     pub fn covers(&self, path: &str) -> bool {
         let path = normalize(path);
-        let has_all = self.0.contains("") && !path.starts_with("..");
-        has_all || with_directories(&path).any(|ancestor| self.0.contains(ancestor))
+        let contains_current_dir = self.0.contains("") && !path.starts_with("..");
+        contains_current_dir || with_directories(&path).any(|ancestor| self.0.contains(ancestor))
     }
 
     /// Returns whether the set covers `path` or contains a path below it.
     pub fn overlaps(&self, path: &str) -> bool {
-        let below = normalize(path) + "/";
-        let mut from_below = self.0.range(below.clone()..);
+        let prefix = normalize(path) + "/";
+        let mut candidates = self.0.range(prefix.clone()..);
         self.covers(path)
-            || from_below
+            || candidates
                 .next()
-                .is_some_and(|sent| sent.starts_with(&below))
+                .is_some_and(|candidate| candidate.starts_with(&prefix))
     }
 
     /// Iterates over the paths that are outside the current directory.
@@ -60,17 +61,17 @@ impl<T: AsRef<str>> FromIterator<T> for SentFiles {
     }
 }
 
-/// Returns a path without `.`, repeated slashes, a slash at its end, and needless escapes.
+/// Removes `.` components, repeated and trailing slashes, and unnecessary escapes from a path.
 pub(crate) fn normalize(path: &str) -> String {
     let parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
     let root = if path.starts_with('/') { "/" } else { "" };
-    let plain = format!("{root}{}", Vec::from_iter(parts).join("/"));
-    os_text::encode(&os_text::decode(&plain)).into_owned()
+    let joined = format!("{root}{}", Vec::from_iter(parts).join("/"));
+    os_text::encode(&os_text::decode(&joined)).into_owned()
 }
 
-/// Iterates over the directories above a path, and the path itself.
+/// Iterates over the ancestors of `path`, followed by `path` itself.
 pub(crate) fn with_directories(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/')
-        .map(|(at, _)| &path[..at])
+        .map(|(offset, _)| &path[..offset])
         .chain([path])
 }

@@ -1,4 +1,5 @@
-//! Maps the arguments that name uploaded files or directories to their names in the sandbox.
+//! Maps arguments that name uploaded files to their paths in the sandbox, the directory in which
+//! the task runs.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use crate::describe::arguments::Row;
 use crate::describe::command_files::{LocalEntries, NamedFile};
 use crate::describe::sandbox_name::SandboxName;
 
-/// Returns the row with the words by which the command finds its files, and these files.
+/// Returns `row` with its file arguments replaced by sandbox paths, and the files to upload.
 ///
 /// A file from outside the current directory gets its base name. If that name is taken, the command
 /// gets the file's path relative to the current directory.
@@ -19,40 +20,40 @@ pub(super) fn name_arguments(
 ) -> Result<(Row, Vec<NamedFile>), EnsembleError> {
     let mut values = row.values.clone();
     let mut files = Vec::new();
-    let mut taken: BTreeMap<RelPath, &String> = BTreeMap::new();
-    let mut renamed = Vec::new();
-    for (at, value) in row.values.iter().enumerate() {
+    let mut used_names: BTreeMap<RelPath, &String> = BTreeMap::new();
+    let mut outside_files = Vec::new();
+    for (index, value) in row.values.iter().enumerate() {
         if !entries.contains(value) {
             continue;
         }
-        let named = SandboxName::of(value)?;
-        if named.is_renamed {
-            renamed.push((at, value, named));
+        let sandbox_name = SandboxName::of(value)?;
+        if sandbox_name.is_renamed {
+            outside_files.push((index, value, sandbox_name));
             continue;
         }
-        taken.insert(named.name.clone(), value);
+        used_names.insert(sandbox_name.name.clone(), value);
         files.push(NamedFile {
             path: value.clone(),
-            name: named.name,
+            name: sandbox_name.name,
         });
     }
-    for (at, value, named) in renamed {
-        let beside = named.beside.or_else(|| name_from_here(value));
-        let is_free = taken.get(&named.name).is_none_or(|other| *other == value);
-        let mut names: Vec<RelPath> = beside
+    for (index, value, sandbox_name) in outside_files {
+        let relative_path = sandbox_name.beside.or_else(|| name_from_here(value));
+        let is_name_free = used_names.get(&sandbox_name.name).is_none_or(|other| *other == value);
+        let mut names: Vec<RelPath> = relative_path
             .clone()
             .filter(|_| !value.starts_with('/'))
             .into_iter()
             .collect();
-        match beside {
-            Some(beside) if !is_free => {
-                values[at] = os_text::encode(&beside.as_bytes()).into_owned();
-                names = vec![beside];
+        match relative_path {
+            Some(relative_path) if !is_name_free => {
+                values[index] = os_text::encode(&relative_path.as_bytes()).into_owned();
+                names = vec![relative_path];
             }
             Some(_) | None => {
-                values[at] = named.word;
-                taken.insert(named.name.clone(), value);
-                names.push(named.name);
+                values[index] = sandbox_name.word;
+                used_names.insert(sandbox_name.name.clone(), value);
+                names.push(sandbox_name.name);
             }
         }
         files.extend(names.into_iter().map(|name| NamedFile {
@@ -63,7 +64,7 @@ pub(super) fn name_arguments(
     Ok((row.renamed(values), files))
 }
 
-/// Returns the name by which an absolute path is reached from the current directory.
+/// Converts an absolute path to one relative to the current directory.
 fn name_from_here(path: &str) -> Option<RelPath> {
     let current_dir = std::env::current_dir().ok()?;
     let levels = current_dir.components().count() - 1;

@@ -1,4 +1,4 @@
-//! Reads the arguments of an ensemble: from its command line, from files, and from standard input.
+//! Reads the argument lists of a run from its command line, from files, and from standard input.
 
 use std::io::{self, Read};
 
@@ -31,7 +31,7 @@ pub(super) fn parse_arguments(
             Column::parse_lines(text)
         }
     };
-    let (command, listed) = split_command_line(&spec.command, &mut read, &parse_list)?;
+    let (command, command_line_groups) = split_command_line(&spec.command, &mut read, &parse_list)?;
     let command = join_expressions(command);
     let (mut groups, mut warnings) = (Vec::new(), Vec::new());
     if let Some(array) = &spec.array {
@@ -45,7 +45,7 @@ pub(super) fn parse_arguments(
         (table, warnings) = read_table_of(spec, file, &command)?;
         groups.push(table);
     }
-    groups.extend(listed);
+    groups.extend(command_line_groups);
     if groups.is_empty() && spec.may_read_stdin && takes_standard_input(spec, &command)? {
         groups.push(Group::from(parse_list(&read_named("-")?)));
     }
@@ -82,7 +82,8 @@ fn read_table_of(
     let texts = texts.chain(file_texts(spec)).chain(value_texts(spec));
     let used_names = Vec::from_iter(texts.flat_map(names_in_braces));
     let mut options = spec.argument_options.table.clone();
-    // If there is also a list, a separator that does not occur in the table is meant for the list.
+    // If there is also a list and `--colsep` does not occur in the table, apply the separator to
+    // the list only.
     let has_list =
         spec.each_line.is_some() || spec.command.iter().any(|word| word.starts_with(":::"));
     options
@@ -108,15 +109,16 @@ fn read_named(file: &str) -> Result<String, InvalidArguments> {
     })
 }
 
-/// Whether standard input is a pipe, and the command has a placeholder or an option for its lines.
-/// Without one, the pipe may be meant for another reader, such as the loop that contains the command.
+/// Returns whether to read arguments from standard input. It must be a pipe, and the command must
+/// have a placeholder or a list option. Otherwise the pipe may be meant for another reader, such as
+/// an enclosing shell loop.
 fn takes_standard_input(spec: &EnsembleSpec, command: &[String]) -> Result<bool, InvalidArguments> {
     let stdin = io::stdin();
-    let Ok(found) = rustix::fs::fstat(&stdin) else {
+    let Ok(stat) = rustix::fs::fstat(&stdin) else {
         return Ok(false);
     };
-    let kind = FileType::from_raw_mode(found.st_mode);
-    if kind == FileType::RegularFile && found.st_size > 0 && rustix::fs::tell(&stdin) == Ok(0) {
+    let kind = FileType::from_raw_mode(stat.st_mode);
+    if kind == FileType::RegularFile && stat.st_size > 0 && rustix::fs::tell(&stdin) == Ok(0) {
         return Err(InvalidArguments::UnusedInput);
     }
     let options = &spec.argument_options;
@@ -125,9 +127,9 @@ fn takes_standard_input(spec: &EnsembleSpec, command: &[String]) -> Result<bool,
         || options.table.header == HeaderPlace::First
         || options.arguments_per_task.is_some();
     let has_placeholder = |word: &String| has_list_placeholder(word, options.has_plus);
-    // These programs use braces in their own syntax.
+    // Do not count `{}` as a placeholder for programs that use braces in their own syntax.
     let program = command[0].rsplit('/').next().unwrap_or_default();
-    let has_own_braces = matches!(program, "find" | "xargs" | "awk" | "parallel");
-    let is_wanted = has_list_option || !has_own_braces && command.iter().any(has_placeholder);
-    Ok(kind == FileType::Fifo && is_wanted)
+    let program_uses_braces = matches!(program, "find" | "xargs" | "awk" | "parallel");
+    let expects_arguments = has_list_option || !program_uses_braces && command.iter().any(has_placeholder);
+    Ok(kind == FileType::Fifo && expects_arguments)
 }

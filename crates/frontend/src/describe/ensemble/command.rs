@@ -1,5 +1,5 @@
-//! Decides whether an ensemble's command starts a program directly or needs a shell, and how it
-//! names its files.
+//! Parses the command of a run. Decides whether it needs a shell, and rewrites its file paths for
+//! the sandbox, the directory in which a task runs.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::describe::command_files::{LocalEntries, NamedFile};
 use crate::describe::sandbox_name::SandboxName;
 use crate::describe::sandbox_path::local_path;
 
-/// The command of an ensemble.
+/// The command of a run, both as typed and as rewritten for the sandbox.
 pub(super) struct ParsedCommand {
     /// The command as the user wrote it.
     pub given: CommandPattern,
@@ -21,9 +21,9 @@ pub(super) struct ParsedCommand {
     pub pattern: CommandPattern,
     /// The files whose paths were replaced in `words`.
     pub renamed_files: Vec<NamedFile>,
-    /// The program, if it runs from its place on this host.
+    /// The program's path, if it is run by absolute path instead of being uploaded.
     pub unsent_program: Option<String>,
-    /// The word that names the category.
+    /// The program name, from which the default task category is derived.
     pub program: String,
     pub warning: Option<String>,
 }
@@ -48,20 +48,20 @@ impl ParsedCommand {
                 || is_shell_line(line) && !entries.contains(line)
                 || *line == "{}" && has_command_lines(sources)
         });
-        let given = match line {
+        let original = match line {
             Some(line) => CommandPattern::shell_line(line, shell.clone(), sources),
             None => CommandPattern::new(words, sources),
         };
-        let given = if spec.map.is_some() {
-            given
+        let original = if spec.map.is_some() {
+            original
         } else {
-            given.or_appending(sources)
+            original.or_appending(sources)
         };
         let has_unused_shell = line.is_none() && !shell.is_default();
         let mut command = ParsedCommand {
-            program: line.map_or_else(|| words[0].clone(), |_| given.first_word()),
-            pattern: given.clone(),
-            given,
+            program: line.map_or_else(|| words[0].clone(), |_| original.first_word()),
+            pattern: original.clone(),
+            given: original,
             words: words.to_vec(),
             renamed_files: Vec::new(),
             unsent_program: None,
@@ -82,22 +82,23 @@ impl ParsedCommand {
         command
     }
 
-    /// Gives the words that name files outside the current directory their names in the sandbox.
+    /// Replaces paths outside the current directory with their sandbox names.
     fn rename_files(&mut self, sources: &ArgumentSources, entries: &LocalEntries) {
-        for (at, word) in self.words.iter_mut().enumerate() {
+        for (index, word) in self.words.iter_mut().enumerate() {
             let is_file = !word.starts_with('/')
                 && !PlaceholderText::new(word, sources).has_placeholders()
                 && entries.contains(word);
-            if is_file && at == 0 && is_in_python_environment(word) {
-                // The program finds its libraries relative to its own location.
+            if is_file && index == 0 && is_in_python_environment(word) {
+                // Run the program by absolute path instead of uploading it, because it finds its
+                // libraries relative to its own location.
                 let absolute = absolute_text(word);
                 self.unsent_program = Some(std::mem::replace(word, absolute));
             } else if is_file
-                && let Ok(named) = SandboxName::of(word)
-                && named.is_renamed
+                && let Ok(sandbox_name) = SandboxName::of(word)
+                && sandbox_name.is_renamed
             {
-                let path = std::mem::replace(word, named.to_command_word(at == 0));
-                let name = named.name;
+                let path = std::mem::replace(word, sandbox_name.to_command_word(index == 0));
+                let name = sandbox_name.name;
                 self.renamed_files.push(NamedFile { path, name });
             }
         }
@@ -107,7 +108,7 @@ impl ParsedCommand {
 /// Whether the arguments are command lines, as in a file of commands.
 fn has_command_lines(sources: &ArgumentSources) -> bool {
     let is_line = |value: &String| is_shell_line(value) && !local_path(value).is_file();
-    let mut rows = (0..SEARCHED_ROWS_MAX).map_while(|at| sources.row(at));
+    let mut rows = (0..SEARCHED_ROWS_MAX).map_while(|index| sources.row(index));
     sources.width() == 1 && rows.any(|row| row.values.iter().any(is_line))
 }
 
@@ -120,8 +121,8 @@ fn is_exported_function(name: &str) -> bool {
 /// program's directory.
 fn is_in_python_environment(word: &str) -> bool {
     let path = local_path(word);
-    let top = path.parent().and_then(Path::parent);
-    top.is_some_and(|top| top.join("pyvenv.cfg").is_file())
+    let environment_root = path.parent().and_then(Path::parent);
+    environment_root.is_some_and(|environment_root| environment_root.join("pyvenv.cfg").is_file())
 }
 
 fn absolute_text(word: &str) -> String {
@@ -129,5 +130,5 @@ fn absolute_text(word: &str) -> String {
     os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
 }
 
-/// The most rows that are searched for an argument that is a shell command.
+/// Maximum number of rows that `has_command_lines` checks.
 const SEARCHED_ROWS_MAX: u64 = 100_000;

@@ -1,4 +1,6 @@
-//! Determines how a command uses the files and variables that it names, for `task_versions`.
+//! Heuristics for how a command uses files and variables: what it redirects to, executes and reads.
+//!
+//! `task_versions` uses them to decide whether a task is out of date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -9,7 +11,7 @@ use super::Ensemble;
 use crate::describe::sandbox_path::local_path;
 
 impl Ensemble {
-    /// Returns the word after each `>` in the commands of the tasks.
+    /// Returns the targets of all `>` redirections in the tasks' commands.
     pub(crate) fn redirected_paths(&self) -> BTreeSet<String> {
         let mut paths = BTreeSet::new();
         for row in self.surveyed_rows() {
@@ -36,31 +38,31 @@ impl Ensemble {
         self.declared_outputs().has_name(path)
     }
 
-    /// Returns whether the task at `at` redirects to a file with this operator, such as `>>`.
-    pub(crate) fn redirects(&self, at: u64, operator: &str, path: &str) -> bool {
-        let line = self.given_command_of(at).join(" ").replace(['\'', '"'], "");
+    /// Returns whether the task at `position` redirects to `path` with `operator`, such as `>>`.
+    pub(crate) fn redirects(&self, position: u64, operator: &str, path: &str) -> bool {
+        let line = self.given_command_of(position).join(" ").replace(['\'', '"'], "");
         let mut targets = line
             .split(operator)
             .skip(1)
             .map(|rest| rest.trim_start().trim_start_matches("./"));
-        let is_in_name = |next: char| next.is_alphanumeric() || "._-/".contains(next);
-        let entered = self.entered_directory(at);
-        let inside = entered.and_then(|(directory, _)| {
+        let is_path_character = |next: char| next.is_alphanumeric() || "._-/".contains(next);
+        let cd_target = self.entered_directory(position);
+        let path_after_cd = cd_target.and_then(|(directory, _)| {
             path.strip_prefix(directory.trim_start_matches("./").trim_end_matches('/'))?
                 .strip_prefix('/')
         });
         targets.any(|target| {
             [path]
                 .into_iter()
-                .chain(inside)
+                .chain(path_after_cd)
                 .filter_map(|path| target.strip_prefix(path))
-                .any(|rest| !rest.starts_with(is_in_name))
+                .any(|rest| !rest.starts_with(is_path_character))
         })
     }
 
     /// Returns the directory of the first `cd` in a task's command, and the arguments after it.
-    pub(crate) fn entered_directory(&self, at: u64) -> Option<(String, Vec<String>)> {
-        let line = self.given_command_of(at).join(" ").replace(['\'', '"'], "");
+    pub(crate) fn entered_directory(&self, position: u64) -> Option<(String, Vec<String>)> {
+        let line = self.given_command_of(position).join(" ").replace(['\'', '"'], "");
         let words = line.split(|letter: char| letter.is_whitespace() || ";&|<>()".contains(letter));
         let mut rest = words
             .filter(|word| !word.is_empty())
@@ -70,7 +72,8 @@ impl Ensemble {
         Some((rest.next()?, rest.take_while(|word| word != "cd").collect()))
     }
 
-    /// Returns whether a file is a program, or the script that the command gives to an interpreter.
+    /// Returns whether `path` is executable, or is a script that the command passes to an
+    /// interpreter.
     pub(crate) fn executes(&self, path: &str) -> bool {
         let is_interpreter =
             |word: &str| {
@@ -92,14 +95,15 @@ impl Ensemble {
                 .any(|pair| is_interpreter(pair[0]) && pair[1] == path)
     }
 
-    /// Returns the exported variables that the command reads, and the functions of bash that it calls.
+    /// Returns the values of the environment variables that the command reads, and the bodies of
+    /// the exported bash functions that it calls.
     pub(crate) fn exported_values(&self) -> BTreeMap<String, OsString> {
         let variables = self.command_pattern.unassigned_variables().into_iter();
         let variables = variables.filter(|name| {
             self.settings
                 .environment
                 .iter()
-                .all(|(given, _)| given != name)
+                .all(|(declared_name, _)| declared_name != name)
         });
         let mut values = BTreeMap::from_iter(
             variables.filter_map(|name| Some((format!("${name}"), env::var_os(name)?))),
@@ -110,15 +114,15 @@ impl Ensemble {
                 map.other_inputs.clone().into(),
             );
         }
-        let mut texts = self.command.clone();
-        while let Some(text) = texts.pop() {
+        let mut pending_code = self.command.clone();
+        while let Some(text) = pending_code.pop() {
             for name in
                 text.split(|character: char| !character.is_alphanumeric() && character != '_')
             {
                 if let Some(body) = env::var_os(format!("BASH_FUNC_{name}%%"))
                     && values.insert(format!("{name}()"), body.clone()).is_none()
                 {
-                    texts.push(body.to_string_lossy().into_owned());
+                    pending_code.push(body.to_string_lossy().into_owned());
                 }
             }
         }

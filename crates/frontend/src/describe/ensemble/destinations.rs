@@ -1,4 +1,5 @@
-//! The outputs of an ensemble that go to sites' storage.
+//! Expands and checks `--output-to` destinations: paths in a site's storage to which task outputs
+//! are written.
 
 use std::collections::BTreeMap;
 
@@ -9,25 +10,26 @@ use crate::describe::arguments::Row;
 use crate::describe::task_options::{InvalidOption, parse_destinations};
 
 impl Ensemble {
-    /// Returns the destinations of the task at `at`. Invalid ones are refused when it is submitted.
-    pub(crate) fn destinations_at(&self, at: u64) -> Vec<SiteDestination> {
+    /// Returns the destinations of the task at `position`, or none if they are invalid. Submitting the
+    /// task reports that error.
+    pub(crate) fn destinations_at(&self, position: u64) -> Vec<SiteDestination> {
         let row = self
             .has_destinations()
-            .then(|| self.sandbox_row(at))
+            .then(|| self.sandbox_row(position))
             .flatten();
         row.and_then(|row| self.destinations_of(&row).ok())
             .unwrap_or_default()
     }
 
-    /// Returns the destinations of one task.
+    /// Returns the destinations for `row`. Fails if all tasks would write to the same path.
     pub(super) fn destinations_of(&self, row: &Row) -> Result<Vec<SiteDestination>, EnsembleError> {
         if self.destinations.is_empty() {
             return Ok(Vec::new());
         }
         let has_several_tasks = self.sources.row_of(2).is_some();
-        for [name, place] in self.destinations.iter().filter(|_| has_several_tasks) {
-            let value = place.fill(row);
-            if !(place.has_placeholders() || value.ends_with('/') && name.has_placeholders()) {
+        for [name, destination] in self.destinations.iter().filter(|_| has_several_tasks) {
+            let value = destination.fill(row);
+            if !(destination.has_placeholders() || value.ends_with('/') && name.has_placeholders()) {
                 let reason =
                     "all tasks would write to this path; put a placeholder into it, such as {#}";
                 return Err(InvalidOption::Value {
@@ -47,17 +49,17 @@ impl Ensemble {
     /// retry would overwrite the first task's result.
     pub(super) fn check_destinations(&self) -> Result<(), EnsembleError> {
         let mut writers = BTreeMap::new();
-        let places = (0..CHECKED_ROWS_MAX).take_while(|_| !self.destinations.is_empty());
-        for row in places.map_while(|at| self.sandbox_row(at)) {
+        let positions = (0..CHECKED_ROWS_MAX).take_while(|_| !self.destinations.is_empty());
+        for row in positions.map_while(|position| self.sandbox_row(position)) {
             for SiteDestination { name, place } in self.destinations_of(&row)? {
-                if let Some(first) = writers.insert(place.clone(), row.number)
+                if let Some(first_writer) = writers.insert(place.clone(), row.number)
                     && !self.is_directory(name.as_str(), &row, ".")
                 {
                     return Err(InvalidOption::Value {
                         name: "output_to".to_owned(),
                         value: place.to_string(),
                         reason: format!(
-                            "tasks {first} and {} would both write to this path; put {{#}} into it",
+                            "tasks {first_writer} and {} would both write to this path; put {{#}} into it",
                             row.number
                         ),
                     }
@@ -68,10 +70,10 @@ impl Ensemble {
         Ok(())
     }
 
-    /// Returns the name and the place of each destination of one task.
+    /// Returns the output name and destination path of each `--output-to`, expanded for `row`.
     pub(super) fn destination_texts(&self, row: &Row) -> impl Iterator<Item = (String, String)> {
         self.destinations
             .iter()
-            .map(|[name, place]| (name.fill_with(row, escape_pattern), place.fill(row)))
+            .map(|[name, destination]| (name.fill_with(row, escape_pattern), destination.fill(row)))
     }
 }

@@ -1,5 +1,7 @@
-//! Stages inputs that only one task reads in a directory from which a local worker can move them.
-//! All other inputs go through the master's store.
+//! Direct inputs: a shortcut for runs whose workers are all on this host.
+//!
+//! An input that only one task reads is copied to a staging directory, from which the worker moves
+//! it. All other inputs go through the file stores of the master and the worker.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs;
@@ -20,43 +22,47 @@ use super::directory_files::attributes_of;
 use super::sandbox_files::SandboxFiles;
 
 impl Ensemble {
-    /// Lets files bypass the stores, through the new directory `dir`, and returns its absolute path.
-    /// All workers must belong to this command and run on this host. Returns none if the disk does
-    /// not suit, or if the tasks share their files with others.
+    /// Creates the staging directory `dir` and returns its absolute path. All workers must belong
+    /// to this command and run on this host.
+    ///
+    /// Returns `None` if the disk is remote or nearly full, or if the tasks run in the user's
+    /// directory, use checkpoints or have dependencies.
     pub fn use_direct_files(&mut self, dir: &Path) -> Option<PathBuf> {
         let settings = &self.settings;
         if settings.in_place.is_some() || settings.checkpoint || !self.dependencies.is_empty() {
             return None;
         }
-        let direct = DirectInputs::create(dir)?;
-        let dir = direct.dir.clone();
+        let staging = DirectInputs::create(dir)?;
+        let dir = staging.dir.clone();
         self.settings.direct_dir = Some(os_text::encode(dir.as_os_str().as_bytes()).into_owned());
-        // A second attempt must find the input as it was, whatever the user has done to the file.
+        // Stage inputs only if tasks are not retried, because a second attempt needs the original
+        // contents even if the user has since changed the file.
         let policy = &self.settings.policy;
         if policy.retries == 0 && policy.fast_abort_percent.is_none() {
-            self.direct_inputs = Some(Mutex::new(direct));
+            self.direct_inputs = Some(Mutex::new(staging));
         }
         Some(dir)
     }
 
-    /// Takes the files out of a task's inputs that can bypass the stores, and copies them.
+    /// Stages the eligible inputs in `files`, removes them from `files`, and returns them.
     pub(super) fn take_direct_inputs(&self, files: &mut SandboxFiles) -> Vec<DirectInput> {
-        let Some(direct) = &self.direct_inputs else {
+        let Some(staging) = &self.direct_inputs else {
             return Vec::new();
         };
-        let mut direct = direct.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut staging = staging.lock().unwrap_or_else(PoisonError::into_inner);
         let shared = self.shared_inputs.lock();
         let shared = shared.unwrap_or_else(PoisonError::into_inner);
-        // In a table or a product, later tasks may name a large file again.
+        // Limit the size if there are several argument columns, because later tasks may then name
+        // the same file again.
         let bytes_max = match self.sources.width() {
             1 => u64::MAX,
             _ => REPEATABLE_BYTES_MAX,
         };
-        let mut single = files.single_files();
-        single.retain(|(name, _)| !shared.iter().any(|input| is_within(name, &input.name)));
-        let inputs = single
+        let mut candidates = files.single_files();
+        candidates.retain(|(name, _)| !shared.iter().any(|input| is_within(name, &input.name)));
+        let inputs = candidates
             .iter()
-            .filter_map(|(name, path)| direct.add(name, path, bytes_max));
+            .filter_map(|(name, path)| staging.add(name, path, bytes_max));
         let inputs = Vec::from_iter(inputs);
         inputs
             .iter()
@@ -65,9 +71,9 @@ impl Ensemble {
     }
 }
 
-/// Whether `name` is `top` or lies below it.
-pub(super) fn is_within(name: &RelPath, top: &RelPath) -> bool {
-    top.as_str() == HERE || name.below(top).is_some()
+/// Whether `name` is `root` or lies below it.
+pub(super) fn is_within(name: &RelPath, root: &RelPath) -> bool {
+    root.as_str() == HERE || name.below(root).is_some()
 }
 
 /// The input copies that a command has staged for its local workers.
@@ -92,10 +98,10 @@ impl DirectInputs {
     fn create(dir: &Path) -> Option<DirectInputs> {
         let dir = std::path::absolute(dir).ok()?;
         fs::create_dir(&dir).ok()?;
-        let opened = fs::File::open(&dir).ok()?;
-        let disk = rustix::fs::fstatvfs(&opened).ok()?;
+        let dir_handle = fs::File::open(&dir).ok()?;
+        let disk = rustix::fs::fstatvfs(&dir_handle).ok()?;
         let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-        let is_remote = FileSystem::of(opened).ok()?.is_remote();
+        let is_remote = FileSystem::of(dir_handle).ok()?.is_remote();
         (!is_remote && free_bytes >= FREE_BYTES_MIN).then_some(DirectInputs {
             dir,
             here: std::env::current_dir().ok()?,
@@ -108,16 +114,18 @@ impl DirectInputs {
         })
     }
 
-    /// Copies the file `path` of at most `bytes_max`, unless an earlier task has named it.
+    /// Stages a copy of `path`. Returns `None` if the file must be uploaded instead, for example
+    /// because it exceeds `bytes_max` or an earlier task named it.
     fn add(&mut self, name: &RelPath, path: &Path, bytes_max: u64) -> Option<DirectInput> {
         if self.seen.len() >= SEEN_MAX {
             self.seen.clear();
         }
         let is_new = self.seen.insert(self.hasher.hash_one(path));
-        let found = is_new.then(|| fs::metadata(path).ok())??;
-        // A write within the same tick of the clock would leave the same change time.
-        let is_settled = changed_ns(&found) / 1_000_000 + TICK_MS < wall_ms() as i64;
-        if !found.is_file() || !is_settled || found.len() > bytes_max || !self.has_room(found.len())
+        let metadata = is_new.then(|| fs::metadata(path).ok())??;
+        // Skip files that changed just now, because another write in the same clock tick would not
+        // alter the change time.
+        let is_settled = changed_ns(&metadata) / 1_000_000 + TICK_MS < wall_ms() as i64;
+        if !metadata.is_file() || !is_settled || metadata.len() > bytes_max || !self.has_room(metadata.len())
         {
             return None;
         }
@@ -125,12 +133,12 @@ impl DirectInputs {
             name: name.clone(),
             number: self.next_number,
             source: os_text::encode(self.here.join(path).as_os_str().as_bytes()).into_owned(),
-            bytes: found.len(),
-            attributes: attributes_of(&found),
-            changed_ns: changed_ns(&found),
+            bytes: metadata.len(),
+            attributes: attributes_of(&metadata),
+            changed_ns: changed_ns(&metadata),
         };
-        let copied = copy_input(path, &input, &DirectInput::path(&self.dir, input.number));
-        copied
+        let copy_result = copy_input(path, &input, &DirectInput::path(&self.dir, input.number));
+        copy_result
             .inspect_err(|error| self.discard_copies_if_full(error))
             .ok()?;
         self.next_number += 1;
@@ -143,11 +151,11 @@ impl DirectInputs {
     fn has_room(&mut self, bytes: u64) -> bool {
         while self.waiting_bytes + disk_bytes(bytes) > self.waiting_bytes_max {
             let is_taken = |copy: &&(u64, u64)| !DirectInput::path(&self.dir, copy.0).exists();
-            let Some(&(_, taken)) = self.waiting.front().filter(is_taken) else {
+            let Some(&(_, freed_bytes)) = self.waiting.front().filter(is_taken) else {
                 return false;
             };
             self.waiting.pop_front();
-            self.waiting_bytes -= taken;
+            self.waiting_bytes -= freed_bytes;
         }
         true
     }
@@ -158,7 +166,7 @@ impl DirectInputs {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         if matches!(error.kind(), StorageFull | QuotaExceeded) {
             for (number, _) in self.waiting.drain(..) {
-                // A worker may already have taken the copy.
+                // Ignore errors, because a worker may already have taken the copy.
                 fs::remove_file(DirectInput::path(&self.dir, number)).ok();
             }
             (self.waiting_bytes, self.waiting_bytes_max) = (0, 0);
@@ -174,11 +182,11 @@ fn disk_bytes(bytes: u64) -> u64 {
 
 /// The free space below which all files go through the stores.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-/// The most bytes of staged copies that may wait for their tasks.
+/// Maximum total size of the staged copies that wait for their tasks.
 const WAITING_BYTES_MAX: u64 = 8 << 30;
-/// The largest file that is copied for its first task although others may name it too.
+/// Maximum size of a staged file if later tasks may name it too.
 const REPEATABLE_BYTES_MAX: u64 = 16 << 20;
-/// The most paths to remember. Forgetting a path costs one extra copy.
+/// Maximum number of paths in `seen`. Forgetting a path costs one extra copy.
 const SEEN_MAX: usize = 1 << 20;
-/// The lag of file times behind the clock, in milliseconds.
+/// How far file timestamps may lag behind the clock.
 const TICK_MS: i64 = 20;

@@ -12,7 +12,7 @@ use muster_proto::limits::{LISTED_BYTES_MAX, LISTED_FILES_MAX, SANDBOX_FILES_MAX
 use muster_proto::os_text;
 use muster_proto::task::FileAttributes;
 
-/// The contents of an input directory. Names are relative to it, as the file system has them.
+/// The contents of an input directory. Names are raw bytes, relative to the directory.
 #[derive(Debug, Default)]
 pub(crate) struct DirectoryFiles {
     /// Files that are sent separately.
@@ -21,10 +21,10 @@ pub(crate) struct DirectoryFiles {
     pub(crate) archived: Vec<Vec<ArchiveEntry>>,
 }
 
-/// A regular file of this host.
+/// A local regular file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LocalFile {
-    /// The file's name at the worker.
+    /// The file's path on the worker.
     pub name: Vec<u8>,
     pub path: PathBuf,
     pub bytes: u64,
@@ -33,7 +33,7 @@ pub(crate) struct LocalFile {
 /// An entry of an archive.
 #[derive(Clone, Debug)]
 pub(crate) enum ArchiveEntry {
-    /// A file of this host.
+    /// A local regular file.
     File { path: PathBuf, name: Vec<u8> },
     Directory {
         name: Vec<u8>,
@@ -48,7 +48,7 @@ pub(crate) enum ArchiveEntry {
 }
 
 impl ArchiveEntry {
-    /// The directory into which the archive is unpacked, with the attributes of `path`.
+    /// Returns the archive's root entry, with the attributes of the directory `path`.
     pub(crate) fn top(path: &Path) -> io::Result<ArchiveEntry> {
         Ok(ArchiveEntry::Directory {
             name: b"./".to_vec(),
@@ -65,26 +65,26 @@ impl ArchiveEntry {
     }
 }
 
-/// Returns the permissions and the time of a file.
-pub(crate) fn attributes_of(found: &Metadata) -> FileAttributes {
-    let seconds = found.mtime().saturating_mul(1_000_000_000);
+/// Extracts a file's permissions and modification time.
+pub(crate) fn attributes_of(metadata: &Metadata) -> FileAttributes {
+    let seconds = metadata.mtime().saturating_mul(1_000_000_000);
     FileAttributes {
-        mode: (found.mode() & 0o777) as u16,
-        modified_ns: seconds.saturating_add(found.mtime_nsec()),
+        mode: (metadata.mode() & 0o777) as u16,
+        modified_ns: seconds.saturating_add(metadata.mtime_nsec()),
     }
 }
 
-/// Returns the names of the files and directories that the input `.` stands for. The directory in
-/// which Python keeps the files of earlier results is not among them.
+/// Lists the files and directories that the input `.` expands to. Skips `.muster-earlier`, where
+/// the Python library keeps earlier results.
 pub(crate) fn list_current_dir(excluded: &ExcludedPaths) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(".")? {
         let path = entry?.file_name();
         let name = os_text::encode(path.as_bytes());
-        // A link that leads nowhere is left out, as below a directory.
+        // Skip dangling links, as `list_directory` does.
         if !excluded.covers(&name)
             && name != ".muster-earlier"
-            && fs::metadata(&path).is_ok_and(|found| found.is_file() || found.is_dir())
+            && fs::metadata(&path).is_ok_and(|metadata| metadata.is_file() || metadata.is_dir())
         {
             names.push(name.into_owned());
         }
@@ -98,9 +98,9 @@ pub(crate) fn list_current_dir(excluded: &ExcludedPaths) -> io::Result<Vec<Strin
 /// Symbolic links that point inside the directory stay links in the sandbox, and other links are
 /// followed. Dangling links, sockets, pipes and devices are skipped.
 pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Result<DirectoryFiles> {
-    let top = os_text::encode(path.as_os_str().as_bytes());
+    let root = os_text::encode(path.as_os_str().as_bytes());
     let mut files = Vec::new();
-    let mut others = vec![ArchiveEntry::top(path)?];
+    let mut dirs_and_links = vec![ArchiveEntry::top(path)?];
     let mut pending = vec![(path.to_owned(), Vec::new())];
     while let Some((path, parent)) = pending.pop() {
         for entry in fs::read_dir(path)? {
@@ -109,17 +109,17 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
             let base = entry.file_name();
             let name = match parent.as_slice() {
                 b"" => base.as_bytes().to_vec(),
-                above => [above, b"/", base.as_bytes()].concat(),
+                prefix => [prefix, b"/", base.as_bytes()].concat(),
             };
-            if excluded.leaves_out(&top, &os_text::encode(&name)) {
+            if excluded.leaves_out(&root, &os_text::encode(&name)) {
                 continue;
             }
-            let found = fs::symlink_metadata(&path)?;
-            if found.is_symlink() {
+            let metadata = fs::symlink_metadata(&path)?;
+            if metadata.is_symlink() {
                 let target = fs::read_link(&path)?.as_os_str().as_bytes().to_vec();
                 if stays_inside(&name, &target) {
-                    let attributes = attributes_of(&found);
-                    others.push(ArchiveEntry::Link {
+                    let attributes = attributes_of(&metadata);
+                    dirs_and_links.push(ArchiveEntry::Link {
                         name,
                         target,
                         attributes,
@@ -127,22 +127,22 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
                     continue;
                 }
             }
-            let Ok(found) = fs::metadata(&path) else {
+            let Ok(metadata) = fs::metadata(&path) else {
                 continue;
             };
-            if found.is_dir() {
-                let attributes = attributes_of(&found);
-                others.push(ArchiveEntry::Directory {
+            if metadata.is_dir() {
+                let attributes = attributes_of(&metadata);
+                dirs_and_links.push(ArchiveEntry::Directory {
                     name: name.clone(),
                     attributes,
                 });
                 pending.push((path, name));
-            } else if found.is_file() {
-                let bytes = found.len();
+            } else if metadata.is_file() {
+                let bytes = metadata.len();
                 files.push(LocalFile { name, path, bytes });
             }
-            // The limit also ends loops through links.
-            if (files.len() + others.len()) as u64 > SANDBOX_FILES_MAX {
+            // The limit also stops symbolic link cycles.
+            if (files.len() + dirs_and_links.len()) as u64 > SANDBOX_FILES_MAX {
                 return Err(io::Error::other(format!(
                     "the directory has more than {SANDBOX_FILES_MAX} files"
                 )));
@@ -150,8 +150,8 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
         }
     }
     files.sort();
-    others.sort_by(|a, b| a.name().cmp(b.name()));
-    let mut listed = if files.len() > SEPARATE_FILES_MAX {
+    dirs_and_links.sort_by(|a, b| a.name().cmp(b.name()));
+    let mut contents = if files.len() > SEPARATE_FILES_MAX {
         DirectoryFiles::of_many(files)
     } else {
         DirectoryFiles {
@@ -159,8 +159,8 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
             archived: Vec::new(),
         }
     };
-    listed.archived.push(others);
-    Ok(listed)
+    contents.archived.push(dirs_and_links);
+    Ok(contents)
 }
 
 impl DirectoryFiles {
@@ -171,9 +171,9 @@ impl DirectoryFiles {
         large.retain(|(_, file)| file.bytes > ARCHIVED_FILE_BYTES_MAX);
         large.sort_by_key(|(_, file)| Reverse(file.bytes));
         let (mut is_separate, mut name_bytes) = (vec![false; files.len()], 0);
-        for (at, file) in large.into_iter().take(LISTED_FILES_MAX) {
+        for (index, file) in large.into_iter().take(LISTED_FILES_MAX) {
             name_bytes += file.name.len();
-            is_separate[at] = name_bytes <= LISTED_BYTES_MAX;
+            is_separate[index] = name_bytes <= LISTED_BYTES_MAX;
         }
         let (mut separate, mut archived) = (Vec::new(), Vec::new());
         for (file, is_separate) in files.into_iter().zip(is_separate) {
@@ -189,7 +189,8 @@ impl DirectoryFiles {
     }
 }
 
-/// Returns whether a link below a directory stays in it, by its text.
+/// Returns whether the link `name` points inside the listed directory, judging only by the text of
+/// `target`.
 fn stays_inside(name: &[u8], target: &[u8]) -> bool {
     let mut depth = name.iter().filter(|byte| **byte == b'/').count();
     for part in target.split(|byte| *byte == b'/') {
@@ -206,24 +207,26 @@ fn stays_inside(name: &[u8], target: &[u8]) -> bool {
 /// Groups sorted entries into archives. The boundaries depend only on the names, so a changed,
 /// added or removed file alters one archive, and only that archive is uploaded again.
 fn group_into_archives(entries: &[ArchiveEntry]) -> Vec<Vec<ArchiveEntry>> {
-    // With a power of two, a directory that doubles keeps every second boundary.
-    let mean = (entries.len() / ARCHIVES_MEAN_MAX)
+    // Round to a power of two, so that half of the boundaries survive when the directory doubles in
+    // size.
+    let mean_files = (entries.len() / ARCHIVES_MEAN_MAX)
         .next_power_of_two()
         .max(ARCHIVE_FILES_MEAN);
-    let is_last = |entry: &ArchiveEntry| {
+    let is_boundary = |entry: &ArchiveEntry| {
         let [first, second, third, ..] = *blake3::hash(entry.name()).as_bytes();
-        let random = u32::from_le_bytes([first, second, third, 0]) as usize;
-        random.is_multiple_of(mean)
+        let hash = u32::from_le_bytes([first, second, third, 0]) as usize;
+        hash.is_multiple_of(mean_files)
     };
-    let groups = entries.split_inclusive(is_last);
+    let groups = entries.split_inclusive(is_boundary);
     groups.map(<[_]>::to_vec).collect()
 }
 
 /// Directories of up to this many files are sent file by file, so that only new files are sent.
 const SEPARATE_FILES_MAX: usize = 256;
-/// Files up to this size are sent in archives: for small files the overhead per file exceeds their size.
+/// Files up to this size are archived, because the per-file overhead would dominate their transfer.
 const ARCHIVED_FILE_BYTES_MAX: u64 = 1 << 20;
-/// Files per archive, on average, for up to [`ARCHIVES_MEAN_MAX`] archives.
+/// Average number of files per archive. It is raised if there would be more than
+/// [`ARCHIVES_MEAN_MAX`] archives.
 const ARCHIVE_FILES_MEAN: usize = 128;
 /// The upper bound on the expected number of archives per directory.
 const ARCHIVES_MEAN_MAX: usize = 64;

@@ -1,4 +1,4 @@
-//! The errors of an ensemble.
+//! Errors from expanding a command line into an ensemble of tasks.
 
 use std::path::{Path, PathBuf};
 
@@ -10,33 +10,33 @@ use muster_proto::{InvalidPath, RelPath};
 use crate::describe::arguments::InvalidArguments;
 use crate::describe::task_options::InvalidOption;
 
-/// The reason why an ensemble is invalid, or a file of it cannot be used.
+/// The reason why the tasks cannot be built from the command line and its files.
 #[derive(Debug, thiserror::Error)]
 pub enum EnsembleError {
     /// The arguments are invalid or cannot be read.
     #[error(transparent)]
     ArgumentSources(#[from] InvalidArguments),
-    /// An option is beyond its limits.
+    /// An option has an invalid value.
     #[error(transparent)]
     Option(#[from] InvalidOption),
-    /// A row gives an option for resources or time an invalid value.
+    /// A resource or time option expands to an invalid value for one row of arguments.
     #[error("row {number} ({arguments}): {option} cannot be {value:?}: {reason}")]
     RowValue {
         /// The task's number.
         number: u64,
-        /// The start of the row's arguments.
+        /// The row's arguments, shortened for display.
         arguments: String,
         /// The option with its placeholders.
         option: String,
-        /// The filled text.
+        /// The expanded value.
         value: String,
         /// What a valid value looks like.
         reason: String,
     },
-    /// No row can fill the braces of an option for resources or time.
+    /// A resource or time option contains a placeholder that cannot be expanded.
     #[error("the placeholder in {option} cannot be expanded: {reason}")]
     Unfilled {
-        /// The option with its text.
+        /// The option and its value as typed.
         option: String,
         reason: String,
     },
@@ -53,29 +53,30 @@ pub enum EnsembleError {
         path: PathBuf,
         source: std::io::Error,
     },
-    /// A name is not valid in a sandbox.
+    /// A file name is not valid in a task's directory.
     #[error("{name:?} cannot be a file's name in a task's directory: {source}")]
     Name { name: String, source: InvalidPath },
     /// Two different files would have the same name.
     #[error("task {number} would get both {} and {} as {name}; name one of them with --input PATH=NAME", one.display(), other.display())]
     SameName {
-        /// The task's number; 0 for the files of all tasks.
+        /// The task's number, or 0 if the files are shared by all tasks.
         number: u64,
         name: RelPath,
         one: PathBuf,
         other: PathBuf,
     },
-    /// An output of another task would have the name of a different input.
+    /// An input taken from another task's output has the same name as a different input.
     #[error(
         "two different inputs would be called {0}; give one another name with --input-from TASK:OUTPUT=NAME"
     )]
     ConflictingInputName(RelPath),
-    /// An in-place task takes another task's output as an input.
+    /// An `--in-place` task, which runs in the user's directory, takes another task's output as an
+    /// input.
     #[error(
         "--in-place copies no files, so it cannot be used with --input-from; use --after, and let both tasks run in place"
     )]
     MadeInPlace,
-    /// A task in place names a file that a predecessor returns from a sandbox.
+    /// An `--in-place` task names a predecessor's output that has not been downloaded yet.
     #[error(
         "{name} is an output of {task} that is not here yet, and --in-place copies no files: wait for that task first, or let both steps run in place"
     )]
@@ -93,7 +94,7 @@ pub enum EnsembleError {
         muster_proto::limits::PREDECESSORS_MAX - 1
     )]
     ManyPassedFiles,
-    /// Some tasks would have no predecessor of their own.
+    /// `--after-each` names fewer predecessors than there are new tasks.
     #[error(
         "--after-each names {named} for {new}; name one predecessor for each, or use --after",
         named = counted(predecessors, "task"),
@@ -108,7 +109,7 @@ pub enum EnsembleError {
     /// Results cannot be written to a directory.
     #[error("cannot write results to {}: {source}; choose another directory with --output-dir", path.display())]
     Place {
-        /// The directory, or what is in its way.
+        /// The directory, or the file that blocks its creation.
         path: PathBuf,
         source: std::io::Error,
     },

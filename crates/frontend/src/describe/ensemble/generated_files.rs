@@ -1,4 +1,5 @@
-//! Input files that Muster generates: pieces of files, and archives of many small files.
+//! Temporary input files that Muster generates: byte ranges of files (`--piece`), and archives of
+//! many small files.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
@@ -11,12 +12,12 @@ use tempfile::{NamedTempFile, TempDir};
 use super::directory_files::{ArchiveEntry, attributes_of};
 use crate::records::dirs;
 
-/// A directory for generated files. It is created with the first file and removed with this value.
+/// A temporary directory for generated files, created on first use and removed on drop.
 #[derive(Debug, Default)]
 pub(super) struct GeneratedFiles(Option<TempDir>);
 
 impl GeneratedFiles {
-    /// Creates a directory for generated files of another kind.
+    /// Creates a subdirectory in which the caller can generate files.
     pub(super) fn create_dir(&mut self, name: &str) -> io::Result<PathBuf> {
         let path = self.dir()?.join(name);
         fs::create_dir(&path)?;
@@ -26,10 +27,10 @@ impl GeneratedFiles {
     fn dir(&mut self) -> io::Result<&Path> {
         let dir = match &mut self.0 {
             Some(dir) => dir,
-            none => {
-                let state = dirs::data().map_err(|error| io::Error::other(error.to_string()))?;
-                fs::create_dir_all(&state)?;
-                none.insert(tempfile::Builder::new().prefix("made-").tempdir_in(state)?)
+            slot => {
+                let data_dir = dirs::data().map_err(|error| io::Error::other(error.to_string()))?;
+                fs::create_dir_all(&data_dir)?;
+                slot.insert(tempfile::Builder::new().prefix("made-").tempdir_in(data_dir)?)
             }
         };
         Ok(dir.path())
@@ -39,14 +40,14 @@ impl GeneratedFiles {
         Ok(NamedTempFile::new_in(self.dir()?)?.keep()?)
     }
 
-    /// Writes the bytes from `first` to `last` of a file, both counted from 0 and included.
+    /// Copies bytes `first..=last` of `path` to a new file, and returns its path.
     pub fn write_piece(&mut self, path: &Path, first: u64, last: u64) -> io::Result<PathBuf> {
         let (mut copy, copy_path) = self.create_file()?;
         copy_piece(path, first, last, &mut copy)?;
         Ok(copy_path)
     }
 
-    /// Copies the first `bytes` of a file that others append to.
+    /// Copies the first `bytes` bytes of a file that another process is appending to.
     ///
     /// # Errors
     /// Fails if the copied data has changed in the meantime.
@@ -63,16 +64,16 @@ impl GeneratedFiles {
             hasher.update(&chunk[..count]);
             copy.write_all(&chunk[..count])?;
         }
-        let mut now = blake3::Hasher::new();
-        now.update_reader(File::open(path)?.take(bytes))?;
-        if now.finalize() == hasher.finalize() && contents.limit() == 0 {
+        let mut recheck_hasher = blake3::Hasher::new();
+        recheck_hasher.update_reader(File::open(path)?.take(bytes))?;
+        if recheck_hasher.finalize() == hasher.finalize() && contents.limit() == 0 {
             Ok(copy_path)
         } else {
             Err(io::Error::other("the file changed while it was read"))
         }
     }
 
-    /// Writes an archive. The same entries give the same contents.
+    /// Writes `entries` to a new archive, and returns its path.
     pub fn write_archive(&mut self, entries: &[ArchiveEntry]) -> io::Result<PathBuf> {
         let (file, archive_path) = self.create_file()?;
         write_archive(entries, file)?;
@@ -80,7 +81,7 @@ impl GeneratedFiles {
     }
 }
 
-/// Writes an archive to an empty file. The same entries give the same contents.
+/// Writes an archive to the empty `file`. The output is deterministic.
 pub(crate) fn write_archive(entries: &[ArchiveEntry], file: File) -> io::Result<()> {
     let out = BufWriter::with_capacity(2 * HOLE_BYTES_MIN, SparseWriter::new(file));
     let mut archive = ArchiveWriter::new(out);
@@ -88,8 +89,8 @@ pub(crate) fn write_archive(entries: &[ArchiveEntry], file: File) -> io::Result<
         match entry {
             ArchiveEntry::File { path, name } => {
                 let file = File::open(path).map_err(|error| name_file(path, &error))?;
-                let found = file.metadata()?;
-                archive.add_file(name, attributes_of(&found), found.len(), file)?;
+                let metadata = file.metadata()?;
+                archive.add_file(name, attributes_of(&metadata), metadata.len(), file)?;
             }
             ArchiveEntry::Directory { name, attributes } => {
                 archive.add_directory(name, *attributes)?;
@@ -107,19 +108,19 @@ pub(crate) fn write_archive(entries: &[ArchiveEntry], file: File) -> io::Result<
         .map(drop)
 }
 
-/// Adds the name of a file to an error about an archive.
+/// Prefixes an IO error with `path`.
 fn name_file(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Copies the bytes from `first` to `last` of a file, both counted from 0 and included.
+/// Copies bytes `first..=last` of `path` to `copy`.
 pub(crate) fn copy_piece(path: &Path, first: u64, last: u64, copy: &mut File) -> io::Result<()> {
-    let mut whole = File::open(path)?;
-    whole.seek(SeekFrom::Start(first))?;
+    let mut source = File::open(path)?;
+    source.seek(SeekFrom::Start(first))?;
     let length = last - first + 1;
-    let copied = io::copy(&mut whole.take(length), copy)?;
-    if copied < length {
-        let end = first + copied;
+    let copied_bytes = io::copy(&mut source.take(length), copy)?;
+    if copied_bytes < length {
+        let end = first + copied_bytes;
         return Err(io::Error::other(format!("the file ends before byte {end}")));
     }
     Ok(())

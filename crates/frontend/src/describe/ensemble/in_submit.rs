@@ -1,5 +1,5 @@
-//! The data that a master stores about an ensemble's submit: its key, its output directories, and
-//! the digests that let a resumed run recognise its tasks.
+//! The metadata that a master stores about a submit (the tasks that a user submitted together): its
+//! key, its output directories, and the digests by which a resumed run recognises its tasks.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ impl Ensemble {
         self.settings.submit
     }
 
-    /// Lets the master keep `dir`, given in the working directory `base`, with each task.
+    /// Attaches the output directory `dir`, relative to the working directory `base`, to the tasks,
+    /// so that the master stores it.
     pub fn keep_output_dir(&mut self, dir: &PlaceholderText, base: PathBuf, signer: Signer) {
         if dir.has_placeholders() {
             self.own_output_dirs = Some((dir.clone(), base, signer));
@@ -39,19 +40,21 @@ impl Ensemble {
         TaskDigests::of(&self.settings).digest(&TaskBody::default())
     }
 
-    /// Returns a digest of the variables, and of the options that no update can change.
+    /// Returns a digest of the variables and of the options that cannot be changed after
+    /// submission.
     pub(crate) fn fixed_options_digest(&self) -> u64 {
         TaskDigests::of(&self.settings.without_changeable_options()).digest(&TaskBody::default())
     }
 
-    /// Returns the changeable options of the task at `at`, counted from 0. Without `--jobs`, an earlier limit stays.
-    pub(crate) fn changeable_options(&self, at: u64) -> TaskChanges {
-        let own = self
-            .request_of(at)
+    /// Returns the options of the task at `position` that can be changed after submission. Leaves the
+    /// concurrency limit unchanged unless `--jobs` was given.
+    pub(crate) fn changeable_options(&self, position: u64) -> TaskChanges {
+        let row_template = self
+            .request_of(position)
             .map(|request| request.apply(&self.settings));
         TaskChanges {
             running_max: self.settings.running_max.map(Some),
-            ..TaskChanges::of(own.as_ref().unwrap_or(&self.settings))
+            ..TaskChanges::of(row_template.as_ref().unwrap_or(&self.settings))
         }
     }
 
@@ -79,11 +82,11 @@ pub struct TaskDigests<'a> {
 }
 
 impl TaskDigests<'_> {
-    /// Prepares the digests of a template's tasks.
+    /// Hashes the parts of `template` that all its tasks share.
     pub fn of(template: &Template) -> TaskDigests<'_> {
         let variables = template.environment.iter();
         let variables = variables.filter(|(name, _)| !is_of_session(name));
-        let directory = template.in_place.as_ref().map(|place| &place.directory);
+        let directory = template.in_place.as_ref().map(|in_place| &in_place.directory);
         let files = contents(template.files(), &[&template.outputs]);
         let mut bytes = Vec::new();
         tagged::append(&(Vec::from_iter(variables), directory, files), &mut bytes);
@@ -109,7 +112,7 @@ impl TaskDigests<'_> {
 
     /// Returns the digest of a task, which is never 0.
     pub fn digest(&self, task: &TaskBody) -> u64 {
-        let common = self
+        let template_argv = self
             .template
             .command
             .argv()
@@ -118,7 +121,7 @@ impl TaskDigests<'_> {
         let mut bytes = Vec::new();
         tagged::append(
             &(
-                common.unwrap_or(&task.argv),
+                template_argv.unwrap_or(&task.argv),
                 files,
                 &task.outputs,
                 &task.dependencies,
@@ -150,21 +153,22 @@ fn contents<'a>(
                 .flatten()
                 .any(|output| output.name == input.name)
     };
-    let counted = inputs.filter(|input| !is_output_dir(input));
-    counted
+    let relevant_inputs = inputs.filter(|input| !is_output_dir(input));
+    relevant_inputs
         .map(|input| (input.name.as_str(), &input.file.digest.0[..]))
         .collect()
 }
 
-/// Whether a variable differs from one login or shell to the next. Tasks in place get all variables.
+/// Returns whether a variable differs between login sessions. Digests ignore these, because
+/// `--in-place` tasks inherit the whole environment.
 pub(crate) fn is_of_session(name: &str) -> bool {
     const NAMES: &str = "_ SHLVL OLDPWD DISPLAY STY KRB5CCNAME GPG_TTY GPG_AGENT_INFO INVOCATION_ID JOURNAL_STREAM SYSTEMD_EXEC_PID \
         MANAGERPID SESSION_MANAGER XAUTHORITY WAYLAND_DISPLAY COLORTERM COLUMNS LINES LS_COLORS MOTD_SHOWN SECURITYSESSIONID";
     const PREFIXES: &str = "SSH_ TERM TMUX XDG_SESSION_ XDG_VTNR XDG_SEAT WINDOW DBUS_SESSION_ GNOME_ KONSOLE_ KITTY_ ALACRITTY_ \
         ITERM_ WT_ VTE_ VSCODE_ JPY_ SLURM_ SUDO_ WSL_ DESKTOP_STARTUP_";
-    NAMES.split(' ').any(|known| name == known)
+    NAMES.split(' ').any(|session_name| name == session_name)
         || PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
 }
 
-/// The length of a tar archive with one directory: its header and the two blocks of the end.
+/// Size of a tar archive that holds one empty directory: a header block and two end blocks.
 const EMPTY_ARCHIVE_BYTES: u64 = 3 * 512;

@@ -1,4 +1,5 @@
-//! An input option of an ensemble: `--input`, `--unpack`, `--url` or `--piece`.
+//! Resolves the input options `--input`, `--unpack`, `--software`, `--url` and `--piece`, and adds
+//! their files to a task's sandbox, the directory in which it runs.
 
 use crate::describe::arguments::CommandWord;
 use crate::describe::command_files::normalize;
@@ -18,7 +19,7 @@ use crate::describe::input_pattern::{is_input_pattern, matching_paths};
 use crate::describe::sandbox_name::{SandboxName, parse_name, relative_name};
 use crate::describe::sandbox_path::local_path;
 
-/// An input option. Its texts may contain placeholders.
+/// An input option. Its path and name may contain placeholders.
 #[derive(Debug)]
 pub(super) struct InputOption {
     /// The ways to split the option's value into a path and a name, longest path first. Never
@@ -35,14 +36,14 @@ struct SplitInput {
     name: Option<PlaceholderText>,
 }
 
-/// The option that gives the input.
+/// The option that declared the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InputOptionKind {
     /// `--input`: a file or directory.
     Path,
     /// `--unpack`: an archive that is unpacked in the sandbox.
     Archive,
-    /// `--software`: what the program runs in.
+    /// `--software`: the packaged environment in which the program runs.
     Software,
     /// `--url`: a file that is fetched.
     Url,
@@ -51,7 +52,7 @@ pub(super) enum InputOptionKind {
 }
 
 impl InputOption {
-    /// The software in the file `path`.
+    /// Creates the input for `--software PATH`.
     pub(super) fn of_software(path: &str) -> InputOption {
         let sources = ArgumentSources::default();
         let splits = vec![SplitInput::new(
@@ -75,7 +76,7 @@ impl InputOption {
         InputOption { splits }
     }
 
-    /// An input called `name` that is fetched from `url`.
+    /// Creates an input called `name` that is fetched from `url`.
     pub(super) fn from_url(name: &str, url: &str, sources: &ArgumentSources) -> InputOption {
         let splits = vec![SplitInput::new(
             InputOptionKind::Url,
@@ -95,39 +96,41 @@ impl InputOption {
     /// Returns the input as a command word, if it is a path or pattern whose files keep their
     /// names.
     pub(super) fn as_word(&self, row: &Row) -> Option<CommandWord> {
-        let whole = Some(&self.splits[0])
+        let only_split = Some(&self.splits[0])
             .filter(|split| split.kind == InputOptionKind::Path && self.splits.len() == 1)?;
-        let mut word = CommandWord::literal(whole.path.fill(row));
-        word.pattern = Some(whole.path.fill_with(row, escape_pattern))
+        let mut word = CommandWord::literal(only_split.path.fill(row));
+        word.pattern = Some(only_split.path.fill_with(row, escape_pattern))
             .filter(|pattern| is_input_pattern(pattern));
         Some(word)
     }
 
-    /// Returns the source path, if the input is renamed, unpacked or cut on its way to the sandbox.
+    /// Returns the source path if the input is renamed, unpacked or limited to a byte range.
     pub(super) fn converted_path(&self, row: &Row) -> Option<String> {
         let shortest = self.splits.last().filter(|_| self.as_word(row).is_none())?;
         shortest.file_path(row)
     }
 
-    /// Whether the input names outputs of predecessors and no local files.
-    pub(super) fn is_only_passed(&self, row: &Row, passed: &[Dependency]) -> bool {
-        let Some(word) = passed.first().and_then(|_| self.as_word(row)) else {
+    /// Returns whether the input matches one of the predecessors' outputs in `predecessor_files`, and no local
+    /// file.
+    pub(super) fn is_only_passed(&self, row: &Row, predecessor_files: &[Dependency]) -> bool {
+        let Some(word) = predecessor_files.first().and_then(|_| self.as_word(row)) else {
             return false;
         };
-        let mut names = passed.iter().filter_map(Dependency::input_name);
-        let is_here = word.pattern.as_ref().map_or_else(
+        let mut names = predecessor_files.iter().filter_map(Dependency::input_name);
+        let exists_locally = word.pattern.as_ref().map_or_else(
             || local_path(&word.text).exists(),
             |pattern| matching_paths(pattern).is_ok(),
         );
         let pattern = PathPattern::new(&normalize(
             &word.pattern.unwrap_or_else(|| escape_pattern(&word.text)),
         ));
-        !is_here && names.any(|name| pattern.covers(name.as_str()))
+        !exists_locally && names.any(|name| pattern.covers(name.as_str()))
     }
 
     /// Adds the file, or the files below the directory, to a sandbox.
     ///
-    /// `row` fills the path, `sandbox_row` the name: there, files have their names in the sandbox.
+    /// The source path is expanded with `row`. The name is expanded with `sandbox_row`, in which
+    /// file arguments have their sandbox paths.
     pub(super) fn add_to(
         &self,
         sandbox_files: &mut SandboxFiles,
@@ -142,9 +145,9 @@ impl InputOption {
     /// Returns the sandbox names of the input's files. A pattern is not expanded, because it may
     /// match more files later.
     pub(super) fn names(&self, row: &Row, sandbox_row: &Row) -> Vec<String> {
-        let whole = self.splits[0].path.fill_with(row, escape_pattern);
-        if is_input_pattern(&whole) {
-            return vec![whole];
+        let pattern = self.splits[0].path.fill_with(row, escape_pattern);
+        if is_input_pattern(&pattern) {
+            return vec![pattern];
         }
         self.plan(row, sandbox_row)
             .into_iter()
@@ -154,7 +157,7 @@ impl InputOption {
 
     /// Returns the files that the input names, without reading them.
     pub(super) fn plan(&self, row: &Row, sandbox_row: &Row) -> Vec<PlannedInput> {
-        let found = self.splits.iter().find_map(|split| {
+        let local_match = self.splits.iter().find_map(|split| {
             let (text, pattern) = (
                 split.file_path(row)?,
                 split.path.fill_with(row, escape_pattern),
@@ -166,34 +169,34 @@ impl InputOption {
             (matches.is_some() || local_path(&text).exists()).then_some((split, text, matches))
         });
         // A URL or a file at a site does not exist locally, so split at the last `=`.
-        let other = &self.splits[self.splits.len().min(2) - 1];
-        let (split, source, matches) = found.unwrap_or_else(|| (other, other.path.fill(row), None));
-        let given = split.name.as_ref().map(|name| name.fill(sandbox_row));
-        let own_name = |path: &str| {
-            let name = SandboxName::of(path).map(|named| named.name.as_str().to_owned());
+        let fallback_split = &self.splits[self.splits.len().min(2) - 1];
+        let (split, source, matches) = local_match.unwrap_or_else(|| (fallback_split, fallback_split.path.fill(row), None));
+        let explicit_name = split.name.as_ref().map(|name| name.fill(sandbox_row));
+        let default_name = |path: &str| {
+            let name = SandboxName::of(path).map(|sandbox_name| sandbox_name.name.as_str().to_owned());
             name.unwrap_or_else(|_| path.to_owned())
         };
         let Some(matches) = matches else {
-            let name = given.unwrap_or_else(|| match split.kind {
-                InputOptionKind::Archive => strip_archive_extension(&own_name(&source)),
+            let name = explicit_name.unwrap_or_else(|| match split.kind {
+                InputOptionKind::Archive => strip_archive_extension(&default_name(&source)),
                 InputOptionKind::Path
                 | InputOptionKind::Software
                 | InputOptionKind::Url
-                | InputOptionKind::Piece => own_name(&source),
+                | InputOptionKind::Piece => default_name(&source),
             });
             return vec![PlannedInput { name, source }];
         };
-        let planned = |(source, rest): (String, String)| PlannedInput {
-            name: given
+        let to_input = |(source, rest): (String, String)| PlannedInput {
+            name: explicit_name
                 .as_ref()
-                .map_or_else(|| own_name(&source), |dir| format!("{dir}/{rest}")),
+                .map_or_else(|| default_name(&source), |dir| format!("{dir}/{rest}")),
             source,
         };
-        matches.into_iter().map(planned).collect()
+        matches.into_iter().map(to_input).collect()
     }
 
-    /// Returns the split whose path exists here or at a site. Otherwise returns one whose error
-    /// names the whole path.
+    /// Returns the split whose path exists locally or at a site. Falls back to the longest path, so
+    /// that the error message shows all of it.
     fn choose_split(&self, input_files: &mut InputFiles, row: &Row) -> &SplitInput {
         if let [only] = &self.splits[..] {
             return only;
@@ -203,30 +206,30 @@ impl InputOption {
             .iter()
             .filter_map(|split| Some((split, split.file_path(row)?)));
         let paths: Vec<(&SplitInput, String)> = paths.collect();
-        let here = paths.iter().find(|(_, path)| local_path(path).exists());
+        let local_split = paths.iter().find(|(_, path)| local_path(path).exists());
         // Try only splits with a name, because each missing path costs another request to the site.
-        let elsewhere = || {
+        let find_remote = || {
             paths.iter().skip(1).find(|(_, path)| {
                 FileRef::of_reference(path).is_some()
                     || input_files
                         .site_data(path)
-                        .is_some_and(|found| !found.is_err_and(|error| is_missing_at_site(&error)))
+                        .is_some_and(|lookup| !lookup.is_err_and(|error| is_missing_at_site(&error)))
             })
         };
-        let matching = || {
+        let find_glob = || {
             paths
                 .iter()
                 .find(|(_, path)| is_input_pattern(path) && matching_paths(path).is_ok())
         };
-        here.or_else(matching)
-            .or_else(elsewhere)
+        local_split.or_else(find_glob)
+            .or_else(find_remote)
             .or(paths.first())
             .map_or(&self.splits[0], |(split, _)| split)
     }
 }
 
-/// Returns whether a site has no such file. Any other error must reach the user, and is no reason to
-/// read `PATH=NAME` as one path.
+/// Returns whether `error` means that the site has no such file. Only then is another split tried,
+/// because other errors must reach the user.
 fn is_missing_at_site(error: &std::io::Error) -> bool {
     matches!(
         error.get_ref().and_then(|cause| cause.downcast_ref()),
@@ -248,11 +251,11 @@ impl SplitInput {
         }
     }
 
-    /// Returns the path of the file that is read; none for a piece without a valid range.
+    /// Returns the path of the source file, or `None` for a `--piece` with an invalid range.
     fn file_path(&self, row: &Row) -> Option<String> {
         let text = self.path.fill(row);
         if self.kind == InputOptionKind::Piece {
-            return parse_piece(&text).map(|(whole, _)| whole.to_owned());
+            return parse_piece(&text).map(|(source_path, _)| source_path.to_owned());
         }
         Some(text)
     }
@@ -309,17 +312,17 @@ impl SplitInput {
         match self.kind {
             InputOptionKind::Path => {
                 let path = &local_path(&text);
-                let stored = FileRef::of_reference(&text).filter(|_| self.name.is_some());
-                let at_site = || input_files.site_data(&text).transpose();
-                if let Some((file, kind)) = stored
-                    .map_or_else(at_site, |file| Ok(Some((file, InputKind::Data))))
+                let reference = FileRef::of_reference(&text).filter(|_| self.name.is_some());
+                let find_at_site = || input_files.site_data(&text).transpose();
+                if let Some((file, kind)) = reference
+                    .map_or_else(find_at_site, |file| Ok(Some((file, InputKind::Data))))
                     .map_err(file_error)?
                 {
-                    let own_name = text
+                    let default_name = text
                         .rsplit('/')
                         .find(|component| !matches!(*component, "" | "*"))
                         .unwrap_or(&text);
-                    let name = name_or(own_name)?;
+                    let name = name_or(default_name)?;
                     return sandbox_files.insert(input_files, name, path, vec![file], kind);
                 }
                 self.add_local_paths(sandbox_files, input_files, row, sandbox_row)
@@ -346,11 +349,11 @@ impl SplitInput {
             }
             InputOptionKind::Piece => {
                 let invalid = || io::Error::other("write a piece as PATH:FIRST-LAST");
-                let (whole, (first, last)) =
+                let (source_path, (first, last)) =
                     parse_piece(&text).ok_or_else(|| file_error(invalid()))?;
-                let piece = input_files.add_piece(&local_path(whole), first, last);
+                let piece = input_files.add_piece(&local_path(source_path), first, last);
                 let file = piece.map_err(file_error)?;
-                let name = name_or(whole)?;
+                let name = name_or(source_path)?;
                 sandbox_files.insert(input_files, name, path, vec![file], InputKind::Data)
             }
         }
@@ -377,18 +380,18 @@ fn add_local(
 /// Returns the ways to split `PATH[=NAME]`, the longest path first.
 pub(crate) fn split_input(text: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
     let equals = text.rmatch_indices('=');
-    let named = equals.map(|(at, _)| (&text[..at], Some(&text[at + 1..])));
+    let named = equals.map(|(offset, _)| (&text[..offset], Some(&text[offset + 1..])));
     std::iter::once((text, None)).chain(named)
 }
 
-/// Adds all that is in the current directory.
+/// Adds the contents of the current directory.
 fn add_current_dir(
     sandbox_files: &mut SandboxFiles,
     input_files: &mut InputFiles,
 ) -> Result<(), EnsembleError> {
-    let here = Path::new(".");
-    let failed = |source| EnsembleError::file(here, source);
-    for name in list_current_dir(&sandbox_files.excluded).map_err(failed)? {
+    let current_dir = Path::new(".");
+    let to_error = |source| EnsembleError::file(current_dir, source);
+    for name in list_current_dir(&sandbox_files.excluded).map_err(to_error)? {
         sandbox_files.add_path(input_files, &parse_name(&name)?, &local_path(&name))?;
     }
     Ok(())

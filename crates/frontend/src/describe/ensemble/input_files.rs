@@ -18,27 +18,29 @@ use crate::connect::client::DataFinder;
 use crate::describe::url_inputs::UrlInputs;
 use crate::records::dirs;
 
-/// The input files of an ensemble. Each is hashed once unless it changes, and returned to be sent once for each
-/// part that needs it: the master deletes files when the tasks of earlier parts have ended.
+/// Collects the input files of a run, one batch of tasks at a time.
+///
+/// A file is hashed once unless it changes. It is queued for upload in every batch that needs it,
+/// because the master may delete it once the tasks of earlier batches have ended.
 #[derive(Debug, Default)]
 pub struct InputFiles {
     digests: DiskHashCache,
-    /// The digests of files that were read for their fingerprints a moment ago.
+    /// Digests that were just computed for change detection, reused to avoid hashing twice.
     pub(crate) just_hashed: crate::records::fingerprint::HashedFiles,
     hashed: BTreeMap<PathBuf, HashedFile>,
-    /// Each directory is read once, however many tasks name it.
+    /// Cache of packed directories, so that each is read once however many tasks name it.
     directories: BTreeMap<PathBuf, Arc<PackedDirectory>>,
     /// The number of files listed in `directories`.
     listed_count: usize,
     handed_out: BTreeSet<Digest>,
     files: Vec<(Digest, PathBuf)>,
-    /// Files fetched from URLs, in a directory of `generated`.
+    /// Files fetched from URLs, stored in a subdirectory of `generated`.
     url_inputs: Option<UrlInputs>,
-    /// Copies of files to which others write, by their paths.
+    /// Snapshots of files that were still being written, keyed by the original path.
     copies: BTreeMap<PathBuf, PathBuf>,
-    /// Finds files at sites.
+    /// Looks up files in site storage.
     finder: Option<DataFinder>,
-    /// The files that were found at sites.
+    /// Cache of the files found in site storage.
     at_sites: BTreeMap<String, (FileRef, InputKind)>,
     /// The entries of `at_sites` that the ensemble has not recorded yet.
     pub(super) new_at_sites: Vec<(String, Digest)>,
@@ -46,10 +48,10 @@ pub struct InputFiles {
     generated: GeneratedFiles,
 }
 
-/// A directory whose archives are written.
+/// An input directory after its archives have been written.
 #[derive(Debug)]
 pub(super) struct PackedDirectory {
-    /// The files that are sent by themselves.
+    /// The files that are uploaded individually.
     pub separate: Vec<LocalFile>,
     pub archives: Vec<FileRef>,
     archive_paths: Vec<PathBuf>,
@@ -62,7 +64,7 @@ struct HashedFile {
 }
 
 impl InputFiles {
-    /// Creates a set that uses the user's cache of digests, which outlives the command.
+    /// Creates a collector that uses the user's on-disk hash cache.
     pub fn with_hash_cache() -> InputFiles {
         InputFiles {
             digests: dirs::digests(),
@@ -70,7 +72,7 @@ impl InputFiles {
         }
     }
 
-    /// Finds inputs that lie at sites.
+    /// Enables looking up inputs in site storage.
     #[must_use]
     pub fn with_site_data(self, finder: DataFinder) -> InputFiles {
         InputFiles {
@@ -79,41 +81,42 @@ impl InputFiles {
         }
     }
 
-    /// Returns the contents that `SITE:NAME/PATH` names; none if the text has another form, or if there is such a file here.
+    /// Looks up `SITE:NAME/PATH` in site storage. Returns `None` if `text` has another form or
+    /// names a local file.
     pub(super) fn site_data(&mut self, text: &str) -> Option<io::Result<(FileRef, InputKind)>> {
         let place = super::site_inputs::place_of(text)?;
-        if let Some(known) = self.at_sites.get(text) {
-            return Some(Ok(*known));
+        if let Some(cached) = self.at_sites.get(text) {
+            return Some(Ok(*cached));
         }
-        let found = self.finder.as_ref()?.find_input(&place);
-        if let Ok(input) = &found {
+        let lookup = self.finder.as_ref()?.find_input(&place);
+        if let Ok(input) = &lookup {
             self.at_sites.insert(text.to_owned(), *input);
             self.new_at_sites.push((text.to_owned(), input.0.digest));
         }
-        Some(found)
+        Some(lookup)
     }
 
-    /// Adds the file `path`; returns its contents, its permissions and its time.
+    /// Hashes `path` and queues it for upload. Returns its digest and size, and its attributes.
     pub(super) fn add_file(
         &mut self,
         path: &Path,
     ) -> Result<(FileRef, FileAttributes), EnsembleError> {
-        let failed = |source| EnsembleError::file(path, source);
-        let metadata = fs::metadata(path).map_err(failed)?;
+        let to_error = |source| EnsembleError::file(path, source);
+        let metadata = fs::metadata(path).map_err(to_error)?;
         let attributes = attributes_of(&metadata);
         if let Some(copy) = self.copies.get(path).cloned() {
-            let copied = self.add_generated(&copy).map_err(failed)?;
-            return Ok((copied, attributes));
+            let snapshot = self.add_generated(&copy).map_err(to_error)?;
+            return Ok((snapshot, attributes));
         }
         let has_changed =
-            || fs::metadata(path).is_ok_and(|now| Stamp::of(&now) != Stamp::of(&metadata));
+            || fs::metadata(path).is_ok_and(|current| Stamp::of(&current) != Stamp::of(&metadata));
         let file = match self.hash_file(path, &metadata) {
-            // Another process is writing to the file.
+            // Another process is writing to the file, so upload a snapshot instead.
             Err(_) if has_changed() => {
-                let copy = self.copy_changing(path, metadata.len()).map_err(failed)?;
-                self.add_generated(&copy).map_err(failed)?
+                let copy = self.copy_changing(path, metadata.len()).map_err(to_error)?;
+                self.add_generated(&copy).map_err(to_error)?
             }
-            hashed => hashed.map_err(failed)?,
+            hashed => hashed.map_err(to_error)?,
         };
         Ok((file, attributes))
     }
@@ -160,19 +163,19 @@ impl InputFiles {
         path: &Path,
         excluded: &ExcludedPaths,
     ) -> io::Result<Arc<PackedDirectory>> {
-        if let Some(known) = self.directories.get(path).cloned() {
-            for (file, path) in known.archives.iter().zip(&known.archive_paths) {
+        if let Some(cached) = self.directories.get(path).cloned() {
+            for (file, path) in cached.archives.iter().zip(&cached.archive_paths) {
                 self.hand_out(*file, path);
             }
-            return Ok(known);
+            return Ok(cached);
         }
-        let listed = list_directory(path, excluded)?;
-        let paths = (listed.archived.iter()).map(|group| self.generated.write_archive(group));
+        let contents = list_directory(path, excluded)?;
+        let paths = (contents.archived.iter()).map(|group| self.generated.write_archive(group));
         let archive_paths: Vec<PathBuf> = paths.collect::<io::Result<_>>()?;
         let archives = archive_paths.iter().map(|path| self.add_generated(path));
         let packed = Arc::new(PackedDirectory {
             archives: archives.collect::<io::Result<_>>()?,
-            separate: listed.separate,
+            separate: contents.separate,
             archive_paths,
         });
         if self.listed_count >= HASHED_FILES_MAX {
@@ -185,7 +188,7 @@ impl InputFiles {
         Ok(packed)
     }
 
-    /// Adds an archive. The same entries give the same contents.
+    /// Writes an archive of `entries` and queues it for upload.
     pub(super) fn add_archive(&mut self, entries: &[ArchiveEntry]) -> io::Result<FileRef> {
         let archive = self.generated.write_archive(entries)?;
         self.add_generated(&archive)
@@ -195,13 +198,13 @@ impl InputFiles {
     pub(super) fn add_url(&mut self, url: &str) -> io::Result<FileRef> {
         let url_inputs = match &mut self.url_inputs {
             Some(url_inputs) => url_inputs,
-            none => none.insert(UrlInputs::new(self.generated.create_dir("urls")?)),
+            slot => slot.insert(UrlInputs::new(self.generated.create_dir("urls")?)),
         };
         let fetched = url_inputs.fetch(url)?;
         Ok(self.hand_out(fetched.file, &fetched.path))
     }
 
-    /// Adds a file to the current part, and returns it.
+    /// Queues a file for upload with the current batch, unless it is already queued.
     fn hand_out(&mut self, file: FileRef, path: &Path) -> FileRef {
         if self.handed_out.insert(file.digest) {
             self.files.push((file.digest, path.to_owned()));
@@ -232,5 +235,5 @@ impl InputFiles {
     }
 }
 
-/// Files whose digests are kept in memory; beyond that, all are hashed again.
+/// Maximum number of entries in the in-memory caches. A full cache is cleared.
 const HASHED_FILES_MAX: usize = 100_000;

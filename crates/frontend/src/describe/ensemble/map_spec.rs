@@ -1,5 +1,5 @@
-//! Describes a call of Python's `muster.map` as an ensemble, so that it has the same identities,
-//! fingerprints and retries as a command. The record of the run stores this description.
+//! Converts a call of Python's `muster.map` to an `EnsembleSpec`, so that it is resumed and retried
+//! exactly like a `muster run` command. The `MapSpec` is stored in the run's record.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use super::{Ensemble, EnsembleError, EnsembleSpec};
 use crate::describe::arguments::{ArgumentSources, Column, Group};
 use crate::describe::task_options::{TaskHosts, TaskOptions};
 
-/// The arguments of `muster.map`. All texts except the rows may have placeholders.
+/// The arguments of `muster.map`. All strings except those in `rows` may contain placeholders.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MapSpec {
-    /// One line for a shell, or a program and its arguments.
+    /// A shell command, or a program and its arguments.
     pub command: Vec<String>,
-    /// Whether the command is a line for a shell.
+    /// Whether `command` is a shell command.
     pub is_line: bool,
     /// The names of the parameters.
     pub names: Vec<String>,
@@ -26,9 +26,10 @@ pub struct MapSpec {
     pub rows: Vec<Vec<String>>,
     /// The options, including the files and the output directory.
     pub options: TaskOptions,
-    /// Whether Muster has chosen the output directory, which then is not part of the identity.
+    /// Whether Muster generated the output directory. If so, the directory is ignored when matching
+    /// tasks with an earlier run.
     pub has_generated_dir: bool,
-    /// The outputs that are saved under another path: name and path.
+    /// The name and destination path of each renamed output.
     pub renamed_outputs: Vec<(String, String)>,
     /// A digest of the inputs that are not local files, such as bytes in memory.
     pub other_inputs: String,
@@ -37,7 +38,7 @@ pub struct MapSpec {
 }
 
 impl MapSpec {
-    /// Returns the ensemble of the same tasks.
+    /// Converts the call to an `EnsembleSpec`.
     pub fn to_ensemble(
         self: &Arc<Self>,
         hosts: TaskHosts,
@@ -77,9 +78,9 @@ impl MapSpec {
 }
 
 impl Ensemble {
-    /// Returns the name and the path of each output that the task at `at` saves under another path.
-    pub(crate) fn renamed_outputs(&self, at: u64) -> Vec<(String, String)> {
-        let fill = |text: &str| self.fill(&self.parse_placeholders(text), at);
+    /// Returns the name and destination path of each renamed output of the task at `position`.
+    pub(crate) fn renamed_outputs(&self, position: u64) -> Vec<(String, String)> {
+        let fill = |text: &str| self.fill(&self.parse_placeholders(text), position);
         let outputs = self.map.iter().flat_map(|map| &map.renamed_outputs);
         outputs
             .map(|(name, path)| (fill(name), fill(path)))

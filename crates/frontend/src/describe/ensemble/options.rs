@@ -1,4 +1,5 @@
-//! Parses the options of an ensemble that have placeholders: its variables, inputs and outputs.
+//! Parses the task options that may contain placeholders: environment variables, inputs and
+//! outputs.
 
 use muster_proto::task::{OutputLocation, WHOLE_DIRECTORY};
 
@@ -9,18 +10,19 @@ use crate::describe::arguments::{
 };
 use crate::describe::sandbox_path::is_current_dir;
 
-/// Returns either the variables whose values have placeholders, or the variables without any.
+/// Returns the environment variables whose values contain placeholders or, if `has_placeholders` is
+/// false, the others.
 pub(super) fn own_variables(
     spec: &EnsembleSpec,
     sources: &ArgumentSources,
     has_placeholders: bool,
 ) -> impl Iterator<Item = (String, PlaceholderText)> {
-    let parsed = spec.settings.environment.iter();
-    let parsed = parsed.map(|(name, value)| (name.clone(), PlaceholderText::new(value, sources)));
-    parsed.filter(move |(_, value)| value.has_placeholders() == has_placeholders)
+    let variables = spec.settings.environment.iter();
+    let variables = variables.map(|(name, value)| (name.clone(), PlaceholderText::new(value, sources)));
+    variables.filter(move |(_, value)| value.has_placeholders() == has_placeholders)
 }
 
-/// Returns the texts of the options that name files, and may have placeholders.
+/// Returns the values of all options that name files.
 pub(super) fn file_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
     let options = &spec.options;
     let inputs = [
@@ -31,20 +33,21 @@ pub(super) fn file_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
     ];
     let urls = options.url.iter().flat_map(|(name, url)| [name, url]);
     let inputs = inputs.into_iter().flatten().chain(urls).map(String::as_str);
-    let places = options.output_to.iter().map(|(_, place)| place.as_str());
+    let destinations = options.output_to.iter().map(|(_, destination)| destination.as_str());
     inputs
         .chain(options.outputs().map(|output| output.name))
-        .chain(places)
+        .chain(destinations)
 }
 
-/// Returns the other texts that may have placeholders: the values of `--env`, resources and time.
+/// Returns the values of the other options that may contain placeholders: `--env`, resources and
+/// time limits.
 pub(super) fn value_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
     let variables = spec.options.env.iter();
     let variables = variables.filter_map(|assignment| Some(assignment.split_once('=')?.1));
     variables.chain(spec.row_options.iter().map(|(_, text)| text.as_str()))
 }
 
-/// Checks the braces of the command and its options, and returns the warnings.
+/// Checks the placeholders in the command and its options, and returns any warnings.
 pub(super) fn check_placeholders(
     spec: &EnsembleSpec,
     command: &CommandPattern,
@@ -102,6 +105,6 @@ pub(super) fn destination_options(
 ) -> Vec<[PlaceholderText; 2]> {
     let texts = spec.options.output_to.iter();
     texts
-        .map(|(name, place)| [name, place].map(|text| PlaceholderText::new(text, sources)))
+        .map(|(name, destination)| [name, destination].map(|text| PlaceholderText::new(text, sources)))
         .collect()
 }

@@ -1,5 +1,8 @@
-//! The files that tasks get from their predecessors, because the command or `--input` names them
-//! and a predecessor, or an earlier step of the chain, declares them as outputs.
+//! Infers which files a task should get from the tasks that it depends on, its *predecessors*.
+//!
+//! A file is *passed* if the command or `--input` names it, and a direct or indirect predecessor
+//! declares it as an output. The task then gets that output instead of a stale local copy. The
+//! declared outputs come from this computer's records of earlier runs.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
@@ -22,18 +25,19 @@ use crate::receive::notes::shown;
 use crate::records::deliveries::Deliveries;
 use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
 
-/// The outputs of an ensemble's predecessors that have not been delivered to this directory.
+/// The predecessors' outputs that have not been downloaded to the current directory yet.
 #[derive(Debug, Default)]
 pub(super) struct PassedFiles {
     /// The outputs of the predecessors that all tasks share.
     common: OutputIndex,
-    /// The outputs of the predecessors of individual tasks.
+    /// The outputs of each `--after-each` predecessor.
     own: BTreeMap<TaskId, OutputIndex>,
     /// The task in `own` that writes each path; `None` if several tasks do.
     writers: HashMap<String, Option<TaskId>>,
     /// The outputs of the tasks that the predecessors depend on, directly or indirectly.
     ancestors: OutputIndex,
-    /// The results of earlier runs, if a predecessor declares a pattern.
+    /// The files that earlier runs downloaded. Loaded only if a predecessor declares a pattern or
+    /// `--output .`.
     earlier: Deliveries,
     here: PathBuf,
 }
@@ -69,16 +73,16 @@ impl Ensemble {
             here: env::current_dir().unwrap_or_default(),
             ..PassedFiles::default()
         };
-        let (mut unknown, mut in_place) = (TaskSet::default(), None);
+        let (mut unrecorded_tasks, mut in_place_task) = (TaskSet::default(), None);
         for dependency in &self.dependencies {
             let is_common = matches!(dependency, TaskDependency::Common(_));
             let tasks = dependency.successes().into_iter().flat_map(tasks_of);
             for task in tasks.filter(|task| !self.skipped_predecessors.contains(*task)) {
-                let Some(found) = records
+                let Some(recorded_task) = records
                     .find(client, task)?
-                    .filter(|found| found.planned.is_some())
+                    .filter(|recorded_task| recorded_task.planned.is_some())
                 else {
-                    unknown.insert(task);
+                    unrecorded_tasks.insert(task);
                     continue;
                 };
                 let index = if is_common {
@@ -86,9 +90,9 @@ impl Ensemble {
                 } else {
                     passed.own.entry(task).or_default()
                 };
-                index.add(task, found, &passed.here);
-                if found.run.start.is_in_place && found.end.is_none() {
-                    in_place = Some(task);
+                index.add(task, recorded_task, &passed.here);
+                if recorded_task.run.start.is_in_place && recorded_task.end.is_none() {
+                    in_place_task = Some(task);
                 }
             }
         }
@@ -105,22 +109,22 @@ impl Ensemble {
         passed.index_writers();
         passed.ancestors = self.index_ancestors(client, records, &passed.here)?;
         self.passed_files = passed;
-        self.warn_of_local_copies(&unknown, in_place);
+        self.warn_of_local_copies(&unrecorded_tasks, in_place_task);
         Ok(())
     }
 
     /// Warns if tasks get local files although a predecessor may write newer versions.
-    fn warn_of_local_copies(&self, unknown: &TaskSet, in_place: Option<TaskId>) {
-        // A task without inputs cannot read a stale file.
+    fn warn_of_local_copies(&self, unrecorded_tasks: &TaskSet, in_place_task: Option<TaskId>) {
+        // Warn only if tasks have uploaded inputs, because otherwise they cannot read a stale file.
         let has_files = self.in_place().is_none() && !self.planned_inputs(0).is_empty();
-        if let Some((first, _)) = unknown.ranges().next().filter(|_| has_files) {
+        if let Some((first, _)) = unrecorded_tasks.ranges().next().filter(|_| has_files) {
             self.files.warn(format!(
                 "this computer has no record of the outputs of {first}, so the local files are \
                  sent as they are; use --input-from {}:NAME to take a file from that task",
                 first.0
             ));
         }
-        if let Some(task) = in_place.filter(|_| has_files) {
+        if let Some(task) = in_place_task.filter(|_| has_files) {
             self.files.warn(format!(
                 "{task} runs in place, and the local files are sent as they are now: if the new \
                  tasks read what {task} writes, wait for it first, or let both steps run in place"
@@ -131,7 +135,7 @@ impl Ensemble {
         }
     }
 
-    /// Returns the paths at which tasks get the named outputs of predecessors.
+    /// Returns the sandbox paths of all passed files.
     pub(super) fn passed_names(&self) -> BTreeSet<String> {
         if self.dependencies.is_empty() {
             return BTreeSet::new();
@@ -144,36 +148,36 @@ impl Ensemble {
             .collect()
     }
 
-    /// Returns the outputs of earlier steps that have not yet been downloaded below `here`. If
+    /// Returns the outputs of earlier steps that have not yet been downloaded below `current_dir`. If
     /// several steps declare a path, the last step wins.
     fn index_ancestors(
         &self,
         client: &Client,
         records: &mut RecordedTasks,
-        here: &Path,
+        current_dir: &Path,
     ) -> Result<OutputIndex, CommandError> {
-        let (direct, mut index) = (self.predecessors(), OutputIndex::default());
-        for task in records.with_ancestors(client, &direct)? {
-            let Some((found, planned)) = records
+        let (direct_predecessors, mut index) = (self.predecessors(), OutputIndex::default());
+        for task in records.with_ancestors(client, &direct_predecessors)? {
+            let Some((recorded_task, planned)) = records
                 .find(client, task)?
-                .and_then(|found| Some((found, found.planned?)))
+                .and_then(|recorded_task| Some((recorded_task, recorded_task.planned?)))
             else {
                 continue;
             };
-            let Some(dir) = place_below(&found.run.start.locate(&planned.place), here) else {
+            let Some(dir) = place_below(&recorded_task.run.start.locate(&planned.place), current_dir) else {
                 continue;
             };
-            let is_passed = !direct.contains(task)
+            let is_passed = !direct_predecessors.contains(task)
                 && !self.skipped_predecessors.contains(task)
-                && !found.run.start.is_in_place;
-            let returned = planned
+                && !recorded_task.run.start.is_in_place;
+            let master_outputs = planned
                 .outputs
                 .iter()
-                .map(|name| (name, found.end.is_none()));
-            let outputs = returned.chain(planned.site_outputs.iter().map(|name| (name, true)));
-            for (name, is_away) in outputs.filter(|(name, _)| !is_pattern(name)) {
+                .map(|name| (name, recorded_task.end.is_none()));
+            let outputs = master_outputs.chain(planned.site_outputs.iter().map(|name| (name, true)));
+            for (name, is_not_downloaded) in outputs.filter(|(name, _)| !is_pattern(name)) {
                 let name = normalize(name);
-                if is_passed && is_away {
+                if is_passed && is_not_downloaded {
                     index
                         .placed
                         .insert(format!("{dir}{name}"), Output { task, name });
@@ -185,7 +189,7 @@ impl Ensemble {
         Ok(index)
     }
 
-    /// Returns the outputs of common predecessors that the words without placeholders name.
+    /// Returns the passed files that all tasks share, which are named without placeholders.
     pub(super) fn shared_passed_files(&self) -> Result<Vec<Dependency>, EnsembleError> {
         let passed = &self.passed_files;
         self.match_words(&[&passed.common, &passed.ancestors], || {
@@ -197,15 +201,15 @@ impl Ensemble {
         })
     }
 
-    /// Returns the outputs of its predecessors that the task of a row names.
+    /// Returns the passed files of the task for `row`.
     pub(super) fn own_passed_files(
         &self,
         row: &Row,
         sandbox_row: &Row,
     ) -> Result<Vec<Dependency>, EnsembleError> {
         let passed = &self.passed_files;
-        let own = self.dependencies_of(sandbox_row.number);
-        let own = own.filter_map(|dependency| {
+        let task_indexes = self.dependencies_of(sandbox_row.number);
+        let task_indexes = task_indexes.filter_map(|dependency| {
             passed
                 .own
                 .get(&dependency.last)
@@ -220,21 +224,22 @@ impl Ensemble {
                 .chain(self.command_pattern.shared_words())
                 .collect()
         };
-        // The lists of two steps may differ, so that the predecessor of another task writes the file.
-        let named = if passed.writers.is_empty() {
+        // Also search the predecessors of other tasks. The two steps may have different argument
+        // lists, so any of them may write the file.
+        let command_words = if passed.writers.is_empty() {
             Vec::new()
         } else {
             words()
         };
-        let paths = named
+        let paths = command_words
             .iter()
             .flat_map(|word| [word.text.as_str()].into_iter().chain(parts_of(&word.text)));
         let writers =
             BTreeSet::from_iter(paths.filter_map(|path| *passed.writers.get(&normalize(path))?));
-        let others = writers.iter().map(|writer| &passed.own[writer]);
+        let writer_indexes = writers.iter().map(|writer| &passed.own[writer]);
         let indexes = Vec::from_iter(
-            own.chain([&passed.common])
-                .chain(others)
+            task_indexes.chain([&passed.common])
+                .chain(writer_indexes)
                 .chain([&passed.ancestors]),
         );
         self.match_words(&indexes, || {
@@ -243,7 +248,8 @@ impl Ensemble {
         })
     }
 
-    /// Warns if an option renames, unpacks or cuts a local file that a predecessor will overwrite.
+    /// Warns if an option renames, unpacks or takes a byte range of a local file that a predecessor
+    /// will overwrite.
     fn warn_of_converted(&self, indexes: &[&OutputIndex], row: &Row) {
         for path in self
             .inputs
@@ -274,31 +280,32 @@ impl Ensemble {
         }) {
             return Ok(Vec::new());
         }
-        let mut found: BTreeMap<String, Output> = BTreeMap::new();
+        let mut outputs_by_path: BTreeMap<String, Output> = BTreeMap::new();
         for word in words().iter().filter(|word| !word.is_overwritten) {
-            // The task's own predecessor comes first, and wins.
+            // Iterate in reverse, so that the first index, the task's own predecessor, takes
+            // precedence.
             for index in indexes.iter().rev() {
                 if let Some(wildcard) = &word.pattern {
-                    found.extend(index.matching(wildcard.trim_start_matches("./")));
+                    outputs_by_path.extend(index.matching(wildcard.trim_start_matches("./")));
                 }
                 let paths = [word.text.as_str()].into_iter().chain(parts_of(&word.text));
                 for path in paths.filter(|path| !path.starts_with('/')).map(normalize) {
-                    let named = index.at_or_below(&path);
-                    let matched = named.is_empty().then(|| self.match_patterns(index, &path));
-                    found.extend(named.into_iter().chain(matched.flatten()));
+                    let exact_matches = index.at_or_below(&path);
+                    let matched = exact_matches.is_empty().then(|| self.match_patterns(index, &path));
+                    outputs_by_path.extend(exact_matches.into_iter().chain(matched.flatten()));
                 }
             }
         }
-        let given = self.dependencies_of(0);
-        let given = BTreeSet::from_iter(
-            given.filter_map(|dependency| Some(dependency.input_name()?.to_string())),
+        let explicit_inputs = self.dependencies_of(0);
+        let explicit_inputs = BTreeSet::from_iter(
+            explicit_inputs.filter_map(|dependency| Some(dependency.input_name()?.to_string())),
         );
         let is_covered = |path: &str| {
             with_directories(path).any(|ancestor| {
-                given.contains(ancestor) || ancestor != path && found.contains_key(ancestor)
+                explicit_inputs.contains(ancestor) || ancestor != path && outputs_by_path.contains_key(ancestor)
             })
         };
-        let passed = found.iter().filter(|(path, _)| !is_covered(path));
+        let passed = outputs_by_path.iter().filter(|(path, _)| !is_covered(path));
         let passed = Vec::from_iter(passed.filter_map(|(path, output)| {
             let kind = DependencyKind::of_output(
                 RelPath::new(&output.name).ok()?,
@@ -323,8 +330,8 @@ impl Ensemble {
         }
     }
 
-    /// Returns the output that a pattern of a predecessor may stand for. A file of this directory
-    /// that no run has delivered is the user's own.
+    /// Matches `path` against the predecessors' output patterns. An existing local file that no run
+    /// has downloaded belongs to the user, and is never matched.
     fn match_patterns(&self, index: &OutputIndex, path: &str) -> Option<(String, Output)> {
         let mut matching = index.patterns.iter().filter_map(|((dir, pattern), tasks)| {
             let name = path.strip_prefix(dir.as_str())?;
@@ -367,9 +374,9 @@ impl PassedFiles {
 
     fn index_writers(&mut self) {
         for (task, index) in &self.own {
-            for place in index.placed.keys() {
+            for destination in index.placed.keys() {
                 self.writers
-                    .entry(place.clone())
+                    .entry(destination.clone())
                     .and_modify(|writer| *writer = None)
                     .or_insert(Some(*task));
             }
@@ -378,13 +385,13 @@ impl PassedFiles {
 }
 
 impl OutputIndex {
-    /// Adds the outputs of a task, unless they are in the directory `here` already.
-    fn add(&mut self, task: TaskId, found: TaskInRun<'_>, here: &Path) {
-        let (start, Some(planned)) = (&found.run.start, found.planned) else {
+    /// Adds the outputs of a task, unless they are already in the directory `current_dir`.
+    fn add(&mut self, task: TaskId, recorded_task: TaskInRun<'_>, current_dir: &Path) {
+        let (start, Some(planned)) = (&recorded_task.run.start, recorded_task.planned) else {
             return;
         };
-        let dir = place_below(&start.locate(&planned.place), here);
-        let delivered = found
+        let dir = place_below(&start.locate(&planned.place), current_dir);
+        let delivered = recorded_task
             .end
             .filter(|end| end.failure.is_none())
             .map(|end| &end.delivered);
@@ -392,8 +399,8 @@ impl OutputIndex {
             .into_iter()
             .flatten()
             .map(|(path, _)| start.locate(path));
-        if start.is_in_place || delivered.any(|path| path.starts_with(here)) {
-            // Outputs that stay at their site are never delivered.
+        if start.is_in_place || delivered.any(|path| path.starts_with(current_dir)) {
+            // Still add the outputs that are kept at a site, because they are never downloaded.
             return planned
                 .site_outputs
                 .iter()
@@ -406,7 +413,7 @@ impl OutputIndex {
 
     fn add_name(&mut self, task: TaskId, name: &str, dir: Option<&str>) {
         if is_pattern(name) {
-            // A pattern that takes everything says nothing about a word.
+            // Ignore catch-all patterns, which would match every word of the command.
             let dirs = BTreeSet::from_iter(dir.into_iter().chain([""]));
             for dir in dirs
                 .into_iter()
@@ -427,9 +434,9 @@ impl OutputIndex {
             self.placed
                 .insert(format!("{dir}{}", output.name), output.clone());
         }
-        let named = self.named.entry(output.name.clone());
-        named
-            .and_modify(|known| *known = None)
+        let entry = self.named.entry(output.name.clone());
+        entry
+            .and_modify(|existing| *existing = None)
             .or_insert(Some(output));
     }
 
@@ -439,53 +446,54 @@ impl OutputIndex {
         &'a self,
         text: &'a str,
     ) -> impl Iterator<Item = (&'a String, &'a Output)> {
-        let begins = move |path: &String| path.starts_with(text);
-        let named = self
+        let has_prefix = move |path: &String| path.starts_with(text);
+        let by_name = self
             .named
             .range(text.to_owned()..)
-            .take_while(move |entry| begins(entry.0));
-        let placed = self
+            .take_while(move |entry| has_prefix(entry.0));
+        let by_destination = self
             .placed
             .range(text.to_owned()..)
-            .take_while(move |entry| begins(entry.0));
-        named
+            .take_while(move |entry| has_prefix(entry.0));
+        by_name
             .filter_map(|(path, output)| Some((path, output.as_ref()?)))
-            .chain(placed)
+            .chain(by_destination)
     }
 
     /// Returns the outputs that a wildcard of the command matches.
     fn matching(&self, wildcard: &str) -> Vec<(String, Output)> {
         let pattern = PathPattern::new(wildcard);
-        let found = self.beginning_with(wildcard.split(['*', '?', '[']).next().unwrap_or_default());
-        let found = found.filter(|(path, _)| pattern.covers(path));
-        found
+        let candidates = self.beginning_with(wildcard.split(['*', '?', '[']).next().unwrap_or_default());
+        let candidates = candidates.filter(|(path, _)| pattern.covers(path));
+        candidates
             .map(|(path, output)| (path.clone(), output.clone()))
             .collect()
     }
 
-    /// Returns the output at a path, the part of a directory above it, or the outputs below it.
+    /// Returns the outputs at or below `path`. If `path` is inside an output directory, returns
+    /// that part of the output.
     fn at_or_below(&self, path: &str) -> Vec<(String, Output)> {
-        let above = with_directories(path).find_map(|top| {
+        let enclosing = with_directories(path).find_map(|ancestor| {
             let output = self
                 .placed
-                .get(top)
-                .or_else(|| self.named.get(top)?.as_ref())?;
-            let name = format!("{}{}", output.name, &path[top.len()..]);
+                .get(ancestor)
+                .or_else(|| self.named.get(ancestor)?.as_ref())?;
+            let name = format!("{}{}", output.name, &path[ancestor.len()..]);
             Some((path.to_owned(), Output { name, ..*output }))
         });
         let dir = format!("{path}/");
-        let below = self
+        let nested = self
             .beginning_with(&dir)
             .map(|(path, output)| (path.clone(), output.clone()));
-        above.into_iter().chain(below).collect()
+        enclosing.into_iter().chain(nested).collect()
     }
 }
 
-/// Returns the path prefix for files in `place`, or `None` if `place` is outside `here`.
-pub(super) fn place_below(place: &Path, here: &Path) -> Option<String> {
+/// Returns the path prefix for files in `destination`, or `None` if `destination` is outside `current_dir`.
+pub(super) fn place_below(destination: &Path, current_dir: &Path) -> Option<String> {
     let dir = os_text::encode(
-        place
-            .strip_prefix(here)
+        destination
+            .strip_prefix(current_dir)
             .ok()?
             .as_os_str()
             .as_encoded_bytes(),

@@ -1,4 +1,5 @@
-//! Lists the paths to upload for an ensemble's tasks, without hashing the files.
+//! Lists the files that tasks would upload, without hashing them. Previews, warnings and change
+//! detection use this *plan*.
 
 use std::cell::OnceCell;
 use std::sync::PoisonError;
@@ -11,10 +12,10 @@ use crate::describe::command_files::{Declarations, DeclaredOutputs, NamedFile, S
 use crate::parallel_files;
 use crate::receive::notes::{RelatedFiles, SandboxNotice, Syntax, TaskFacts, relative_words};
 
-/// An input as a user would describe it.
+/// An input's name and origin.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PlannedInput {
-    /// The name in the sandbox.
+    /// The name in the task's directory.
     pub name: String,
     /// The local path, the URL, or the task that produces the input.
     pub source: String,
@@ -29,7 +30,7 @@ pub struct EnsembleTask<'a> {
 }
 
 impl Ensemble {
-    /// Returns the warnings about the command and its files that have come up since the last call.
+    /// Returns the warnings about the command and its files that were added since the last call.
     pub fn take_warnings(&self) -> Vec<String> {
         let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
         let mut warnings = std::mem::take(&mut *warnings);
@@ -37,12 +38,12 @@ impl Ensemble {
         warnings
     }
 
-    /// Returns the inputs of the task at `at`, counted from 0, sorted by their names.
-    pub fn planned_inputs(&self, at: u64) -> Vec<PlannedInput> {
+    /// Returns the inputs of the task at `position`, counted from 0, sorted by their names.
+    pub fn planned_inputs(&self, position: u64) -> Vec<PlannedInput> {
         let mut inputs = self.shared_plan();
         inputs.extend(
             self.sources
-                .row(at)
+                .row(position)
                 .iter()
                 .flat_map(|row| self.own_plan(row)),
         );
@@ -51,7 +52,8 @@ impl Ensemble {
         inputs
     }
 
-    /// Returns the inputs and the named outputs of all tasks, unless these are more than `count_max`.
+    /// Returns the inputs and output names of all tasks, or `None` if there are more than
+    /// `count_max` or the tasks run with `--in-place`.
     pub fn declared_files(&self, count_max: usize) -> Option<SentFiles> {
         if self.in_place().is_some() || self.task_count() > count_max as u64 {
             return None;
@@ -75,8 +77,8 @@ impl Ensemble {
         if self.in_place().is_some() {
             return None;
         }
-        let all = OnceCell::new();
-        let with_own = || {
+        let input_cache = OnceCell::new();
+        let collect_files = || {
             let mut files = self.inputs_of_all();
             files.extend(own_files().iter().filter(|path| !path.is_empty()));
             files.extend(self.passed_names());
@@ -89,7 +91,7 @@ impl Ensemble {
                 .into_iter()
                 .map(|input| input.name)
                 .collect(),
-            sent: &|| all.get_or_init(with_own),
+            sent: &|| input_cache.get_or_init(collect_files),
             outputs: &|| self.declared_outputs(),
             excluded: &self.settings.excluded_paths,
         };
@@ -116,16 +118,16 @@ impl Ensemble {
         let words = self.command_pattern.shared_words();
         let inputs = self.shared_plan().into_iter().map(|input| input.source);
         let shared = Vec::from_iter(inputs.chain(relative_words(words)));
-        let all = OnceCell::new();
+        let input_cache = OnceCell::new();
         let is_declared = |path: &str| {
             self.declared_outputs().covers(path)
-                || all.get_or_init(|| self.inputs_of_all()).covers(path)
+                || input_cache.get_or_init(|| self.inputs_of_all()).covers(path)
         };
         RelatedFiles::find(&shared, &sample, &is_declared)
     }
 
-    /// Looks up the first tasks' arguments several at a time. The checks before a submit go through them
-    /// one by one, and then get their answers from the kernel's cache instead of a file server.
+    /// Warms the kernel's cache by looking up the first tasks' arguments in parallel. The
+    /// sequential checks before a submit then do not wait for a file server.
     pub(super) fn look_up_arguments(&self) {
         let arguments = Vec::from_iter(
             self.surveyed_rows()
@@ -138,50 +140,50 @@ impl Ensemble {
     /// Returns the files that the words without placeholders name.
     pub(super) fn find_shared_files(&self, command: &CommandPattern) -> Vec<NamedFile> {
         let first = self.sources.row(0).unwrap_or_else(Row::empty);
-        let declared = Declarations {
+        let declarations = Declarations {
             outputs: &|| self.declared_outputs(),
             inputs: &|| self.given_inputs(&first),
         };
-        self.files.shared(command, &declared)
+        self.files.shared(command, &declarations)
     }
 
     /// Returns the files that the words with placeholders name.
     pub(super) fn find_own_files(&self, row: &Row, sandbox_row: &Row) -> Vec<NamedFile> {
-        let declared = Declarations {
+        let declarations = Declarations {
             outputs: &|| self.declared_outputs(),
             inputs: &|| self.given_inputs(row),
         };
         self.files
-            .own(&self.command_pattern, row, sandbox_row, &declared)
+            .own(&self.command_pattern, row, sandbox_row, &declarations)
     }
 
     pub(super) fn shared_plan(&self) -> Vec<PlannedInput> {
         let options = self.inputs.iter().filter(|input| !input.has_placeholders());
         let options = options.flat_map(|input| input.plan(&Row::empty(), &Row::empty()));
-        let made = self.dependencies_of(0).filter_map(|dependency| {
+        let predecessor_inputs = self.dependencies_of(0).filter_map(|dependency| {
             let (name, source) = (
                 dependency.input_name()?.to_string(),
                 dependency.last.to_string(),
             );
             Some(PlannedInput { name, source })
         });
-        let named = self.command_files.iter().cloned().map(PlannedInput::from);
-        made.chain(options).chain(named).collect()
+        let named_files = self.command_files.iter().cloned().map(PlannedInput::from);
+        predecessor_inputs.chain(options).chain(named_files).collect()
     }
 
     pub(super) fn own_plan(&self, row: &Row) -> Vec<PlannedInput> {
-        let Ok((sandbox_row, mut named)) = name_arguments(row, self.files.entries()) else {
+        let Ok((sandbox_row, mut named_files)) = name_arguments(row, self.files.entries()) else {
             return Vec::new();
         };
-        named.extend(self.find_own_files(row, &sandbox_row));
+        named_files.extend(self.find_own_files(row, &sandbox_row));
         let options = self.inputs.iter().filter(|input| input.has_placeholders());
         let options = options.flat_map(|input| input.plan(row, &sandbox_row));
         options
-            .chain(named.into_iter().map(PlannedInput::from))
+            .chain(named_files.into_iter().map(PlannedInput::from))
             .collect()
     }
 
-    /// Returns the inputs that options give to the task of a row.
+    /// Returns the inputs that options declare for `row`.
     fn given_inputs(&self, row: &Row) -> SentFiles {
         let inputs = self.inputs.iter().flat_map(|input| input.plan(row, row));
         inputs
@@ -191,38 +193,38 @@ impl Ensemble {
 
     fn inputs_of_all(&self) -> SentFiles {
         let mut rows = self.surveyed_rows();
-        let parts = std::iter::repeat_with(|| Vec::from_iter(rows.by_ref().take(BATCH_MAX)))
-            .take_while(|part| !part.is_empty());
-        let own = parts
-            .flat_map(|part| parallel_files::map_rows(&part, |row| self.own_plan(row)))
+        let batches = std::iter::repeat_with(|| Vec::from_iter(rows.by_ref().take(BATCH_MAX)))
+            .take_while(|batch| !batch.is_empty());
+        let row_inputs = batches
+            .flat_map(|batch| parallel_files::map_rows(&batch, |row| self.own_plan(row)))
             .flatten();
-        own.chain(self.shared_plan())
+        row_inputs.chain(self.shared_plan())
             .flat_map(|input| [input.name, input.source])
             .collect()
     }
 
     pub(super) fn declared_outputs(&self) -> &DeclaredOutputs {
         self.declared_outputs.get_or_init(|| {
-            let mut declared = DeclaredOutputs::default();
-            let differ = self
+            let mut declarations = DeclaredOutputs::default();
+            let differs_per_row = self
                 .outputs
                 .iter()
                 .any(|output| output.name.has_placeholders());
             for row in self
                 .surveyed_rows()
-                .take(if differ { usize::MAX } else { 1 })
+                .take(if differs_per_row { usize::MAX } else { 1 })
             {
                 self.output_names(&row)
                     .iter()
-                    .for_each(|name| declared.add(name));
+                    .for_each(|name| declarations.add(name));
             }
-            declared
+            declarations
         })
     }
 
     pub(super) fn output_names(&self, row: &Row) -> Vec<String> {
-        let named = name_arguments(row, self.files.entries());
-        let row = named.as_ref().map_or(row, |(row, _)| row);
+        let renamed = name_arguments(row, self.files.entries());
+        let row = renamed.as_ref().map_or(row, |(row, _)| row);
         Vec::from_iter(
             self.outputs
                 .iter()
@@ -271,11 +273,11 @@ impl TaskFacts for EnsembleTask<'_> {
 
     fn retain_unsent(&self, paths: &mut Vec<String>) {
         let inputs = self.ensemble.planned_inputs(self.at).into_iter();
-        let sent: SentFiles = inputs
+        let uploads: SentFiles = inputs
             .flat_map(|input| [input.name, input.source])
             .collect();
         paths.retain(|path| {
-            !sent.overlaps(path) && !self.ensemble.declared_outputs().has_name(path)
+            !uploads.overlaps(path) && !self.ensemble.declared_outputs().has_name(path)
         });
     }
 }
@@ -283,5 +285,6 @@ impl TaskFacts for EnsembleTask<'_> {
 /// How many rows are searched for related files: the first rows and the last row.
 const SAMPLED_ROWS: u64 = 8;
 
-/// More look-ups would take so long that the first answers expire in the cache.
+/// Maximum number of prefetched arguments. With more, the first results would expire from the cache
+/// before they are used.
 const PREFETCHED_ARGUMENTS_MAX: usize = 20_000;

@@ -1,4 +1,5 @@
-//! Per-row values for a task's cores, memory, GPUs and time limit.
+//! Resource requests that differ per row of arguments, as in `--cores {threads}`. Covers cores,
+//! memory, GPUs and the time limit.
 
 use muster_proto::task::Template;
 use muster_proto::text::quantity::parse_cores;
@@ -9,7 +10,7 @@ use super::{Ensemble, EnsembleError};
 use crate::describe::arguments::{ArgumentSources, PlaceholderText, Row};
 use crate::describe::task_options::values::{parse_gpus, parse_memory, parse_time};
 
-/// An option for resources or time that may have placeholders.
+/// A resource or time option that may contain placeholders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowOption {
     /// `--cores`.
@@ -30,7 +31,7 @@ pub struct RowRequest {
     time_limit: Option<Span>,
 }
 
-/// An option with the text that rows fill.
+/// An option whose value is expanded for each row.
 #[derive(Debug)]
 pub(super) struct FilledOption {
     option: RowOption,
@@ -39,31 +40,30 @@ pub(super) struct FilledOption {
 }
 
 impl Ensemble {
-    /// Returns whether rows have resources or time limits of their own.
+    /// Returns whether resources or time limits differ per row.
     pub fn has_row_requests(&self) -> bool {
         !self.row_options.is_empty()
     }
 
-    /// Returns the request of the task at `at`, counted from 0; none if all tasks have the template's.
-    pub fn request_of(&self, at: u64) -> Option<RowRequest> {
+    /// Returns the request of the task at `position`, or `None` if all tasks use the shared settings.
+    pub fn request_of(&self, position: u64) -> Option<RowRequest> {
         if !self.has_row_requests() {
             return None;
         }
-        // `new` has checked every row.
-        self.fill_request(&self.sources.row(at)?).ok()
+        // This cannot fail, because `Ensemble::new` has checked every row.
+        self.fill_request(&self.sources.row(position)?).ok()
     }
 
-    /// Returns the options with placeholders as the task at `at`, counted from 0, has them: each
-    /// name, and then its value.
-    pub fn request_words(&self, at: u64) -> Vec<String> {
-        let row = self.sources.row(at).unwrap_or_else(Row::empty);
-        let words =
-            |filled: &FilledOption| [filled.option.name().to_owned(), filled.text.fill(&row)];
-        self.row_options.iter().flat_map(words).collect()
+    /// Returns the per-row options of the task at `position` as command-line arguments.
+    pub fn request_words(&self, position: u64) -> Vec<String> {
+        let row = self.sources.row(position).unwrap_or_else(Row::empty);
+        let to_arguments =
+            |row_option: &FilledOption| [row_option.option.name().to_owned(), row_option.text.fill(&row)];
+        self.row_options.iter().flat_map(to_arguments).collect()
     }
 
-    /// Returns the bytes that a master stores whenever consecutive rows have different requests,
-    /// because each change starts a new template.
+    /// Returns the size of the shared task settings (the template), which the master stores again
+    /// whenever consecutive rows have different requests.
     pub fn row_request_bytes(&self) -> u64 {
         if self.has_row_requests() {
             self.settings.weight() as u64
@@ -72,12 +72,12 @@ impl Ensemble {
         }
     }
 
-    /// Refuses the first row with an invalid value, so that no task of a faulty table runs.
+    /// Validates the values of all rows, so that no task runs if the table has an error.
     pub(super) fn check_row_requests(&self) -> Result<(), EnsembleError> {
         if !self.has_row_requests() {
             return Ok(());
         }
-        let mut rows = (0..).map_while(|at| self.sources.row(at));
+        let mut rows = (0..).map_while(|position| self.sources.row(position));
         rows.try_for_each(|row| self.fill_request(&row).map(drop))
     }
 
@@ -87,32 +87,32 @@ impl Ensemble {
             gpu_share_milli: self.settings.gpu_share_milli,
             time_limit: self.settings.policy.wall_max,
         };
-        for filled in &self.row_options {
-            let value = filled.text.fill(row);
+        for row_option in &self.row_options {
+            let value = row_option.text.fill(row);
             let invalid = |reason| EnsembleError::RowValue {
                 number: row.number,
                 arguments: os_text::display(&row.values.join(" "))
                     .chars()
                     .take(ARGUMENTS_SHOWN_MAX)
                     .collect(),
-                option: filled.to_string(),
+                option: row_option.to_string(),
                 value: os_text::display(&value).into_owned(),
                 reason,
             };
-            request.set(filled.option, value.trim()).map_err(invalid)?;
+            request.set(row_option.option, value.trim()).map_err(invalid)?;
         }
         Ok(request)
     }
 }
 
 impl RowRequest {
-    /// Returns the template of an ensemble with this request.
+    /// Returns a copy of `template` with this request's resources and time limit.
     pub fn apply(&self, template: &Template) -> Template {
-        let mut own = template.clone();
-        own.resources = self.resources;
-        own.gpu_share_milli = self.gpu_share_milli;
-        own.policy.wall_max = self.time_limit;
-        own
+        let mut row_template = template.clone();
+        row_template.resources = self.resources;
+        row_template.gpu_share_milli = self.gpu_share_milli;
+        row_template.policy.wall_max = self.time_limit;
+        row_template
     }
 
     fn set(&mut self, option: RowOption, value: &str) -> Result<(), String> {
@@ -133,7 +133,7 @@ impl RowRequest {
 }
 
 impl RowOption {
-    /// Whether a retry gives all its tasks one value of this option.
+    /// Returns whether the `changes` of a retry override this option for all tasks.
     pub fn is_replaced_by(self, changes: &OptionChanges) -> bool {
         match self {
             RowOption::Cores => changes.cores_milli.is_some(),
@@ -154,27 +154,27 @@ impl RowOption {
 }
 
 impl FilledOption {
-    /// Parses the placeholders of an option, and refuses braces that no row can fill.
+    /// Parses the placeholders in an option's value. Fails if they cannot be expanded.
     pub(super) fn new(
         option: RowOption,
-        written: &str,
+        raw_value: &str,
         sources: &ArgumentSources,
     ) -> Result<FilledOption, EnsembleError> {
-        let filled = FilledOption {
+        let row_option = FilledOption {
             option,
-            written: written.to_owned(),
-            text: PlaceholderText::new(written, sources),
+            written: raw_value.to_owned(),
+            text: PlaceholderText::new(raw_value, sources),
         };
         let reason = if sources.is_empty() {
             "the command has no arguments; pass a table with --from-csv".to_owned()
-        } else if filled.text.has_slot() {
+        } else if row_option.text.has_slot() {
             "a task gets its slot only when it starts".to_owned()
-        } else if !filled.text.has_placeholders() {
+        } else if !row_option.text.has_placeholders() {
             sources.describe_columns()
         } else {
-            return Ok(filled);
+            return Ok(row_option);
         };
-        let option = filled.to_string();
+        let option = row_option.to_string();
         Err(EnsembleError::Unfilled { option, reason })
     }
 }
@@ -185,5 +185,5 @@ impl std::fmt::Display for FilledOption {
     }
 }
 
-/// The characters of a row's arguments that an error shows.
+/// Maximum number of characters of a row's arguments in an error message.
 const ARGUMENTS_SHOWN_MAX: usize = 80;

@@ -1,4 +1,5 @@
-//! The files that a task finds in its sandbox when it starts.
+//! Collects the input files for a task's sandbox, the directory in which it runs, and detects name
+//! conflicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,21 +14,21 @@ use super::direct_inputs::is_within;
 use super::directory_files::{ArchiveEntry, DirectoryFiles, LocalFile};
 use super::{EnsembleError, InputFiles};
 
-/// The input files of one task by their names.
+/// The input files of one task, keyed by their names in the sandbox.
 pub(super) struct SandboxFiles {
     number: u64,
-    /// What input directories and patterns leave out.
+    /// The paths to exclude from input directories and patterns.
     pub excluded: Arc<ExcludedPaths>,
     files: BTreeMap<RelPath, SandboxFile>,
-    /// The names of whole files and directories in the order in which they were added.
+    /// The names of the inputs in the order of addition, without the files inside directories.
     added: Vec<RelPath>,
     /// The names that come from options rather than from the command's arguments.
     explicit: Vec<RelPath>,
-    /// The software, which is not placed in the sandbox.
+    /// The `--software` package, which is not placed in the sandbox.
     pub software: Option<Box<InputFile>>,
 }
 
-/// The file or directory of one name.
+/// A file or directory in the sandbox.
 struct SandboxFile {
     /// The path on this host.
     path: PathBuf,
@@ -74,18 +75,18 @@ impl SandboxFiles {
         Ok(())
     }
 
-    /// Returns the names that options have given.
+    /// Returns the names of the inputs that come from options.
     pub(super) fn explicit_names(&self) -> &[RelPath] {
         &self.explicit
     }
 
-    /// Returns the names and paths of the files of this host.
+    /// Returns the sandbox name and local path of each local file.
     pub(super) fn local_files(&self) -> Vec<(RelPath, PathBuf)> {
-        let local = self
+        let local_entries = self
             .files
             .iter()
             .filter(|(_, file)| matches!(file.contents, Contents::Local));
-        local
+        local_entries
             .map(|(name, file)| (name.clone(), file.path.clone()))
             .collect()
     }
@@ -98,10 +99,10 @@ impl SandboxFiles {
         }
         let stored =
             (self.files.iter()).filter(|entry| matches!(entry.1.contents, Contents::Stored(..)));
-        let tops = Vec::from_iter(stored.map(|(name, _)| name));
+        let directories = Vec::from_iter(stored.map(|(name, _)| name));
         let mut files = self.local_files();
         files.retain(|(name, _)| {
-            name.levels_up() == 0 && !tops.iter().any(|top| is_within(name, top))
+            name.levels_up() == 0 && !directories.iter().any(|root| is_within(name, root))
         });
         files
     }
@@ -110,9 +111,9 @@ impl SandboxFiles {
         self.files.remove(name);
     }
 
-    /// Removes what is at or below a name.
-    pub(super) fn remove(&mut self, top: &RelPath) {
-        self.files.retain(|name, _| name.below(top).is_none());
+    /// Removes `root` and everything below it.
+    pub(super) fn remove(&mut self, root: &RelPath) {
+        self.files.retain(|name, _| name.below(root).is_none());
     }
 
     /// Adds the file or directory `path`.
@@ -122,17 +123,17 @@ impl SandboxFiles {
         name: &RelPath,
         path: &Path,
     ) -> Result<(), EnsembleError> {
-        let failed = |source| EnsembleError::file(path, source);
-        if !fs::metadata(path).map_err(failed)?.is_dir() {
+        let to_error = |source| EnsembleError::file(path, source);
+        if !fs::metadata(path).map_err(to_error)?.is_dir() {
             self.added.push(name.clone());
             return self.add_file(input_files, name.clone(), path);
         }
         let packed = input_files
             .add_directory(path, &self.excluded)
-            .map_err(failed)?;
+            .map_err(to_error)?;
         for file in &packed.separate {
-            let below = os_text::encode_except(&file.name, char::is_control);
-            let name = format!("{name}/{below}");
+            let relative_name = os_text::encode_except(&file.name, char::is_control);
+            let name = format!("{name}/{relative_name}");
             let name =
                 RelPath::new(&name).map_err(|source| EnsembleError::Name { name, source })?;
             self.add_file(input_files, name, &file.path)?;
@@ -188,21 +189,22 @@ impl SandboxFiles {
         Ok(())
     }
 
-    /// Adds an empty directory with the attributes of `path`, unless something has the name.
+    /// Adds an empty directory with the attributes of `path`, unless there is already an input at
+    /// or below `name`.
     pub(super) fn add_directory(
         &mut self,
         input_files: &mut InputFiles,
         name: &RelPath,
         path: &Path,
     ) -> Result<(), EnsembleError> {
-        let below = format!("{name}/");
-        let is_known = |known: &RelPath| known == name || known.as_str().starts_with(&below);
-        if self.files.keys().any(is_known) {
+        let prefix = format!("{name}/");
+        let is_inside = |existing: &RelPath| existing == name || existing.as_str().starts_with(&prefix);
+        if self.files.keys().any(is_inside) {
             return Ok(());
         }
-        let failed = |source| EnsembleError::file(path, source);
-        let top = [ArchiveEntry::top(path).map_err(failed)?];
-        let archive = input_files.add_archive(&top).map_err(failed)?;
+        let to_error = |source| EnsembleError::file(path, source);
+        let root = [ArchiveEntry::top(path).map_err(to_error)?];
+        let archive = input_files.add_archive(&root).map_err(to_error)?;
         self.insert(
             input_files,
             name.clone(),
@@ -212,7 +214,8 @@ impl SandboxFiles {
         )
     }
 
-    /// Reads the files. If there are many, they are packed into archives, small files first.
+    /// Hashes the files and returns the task's inputs. If there are many, all but the largest are
+    /// packed into archives.
     pub(super) fn into_inputs(
         mut self,
         input_files: &mut InputFiles,
@@ -246,18 +249,19 @@ impl SandboxFiles {
         Ok(inputs)
     }
 
-    /// Removes the files that are too many to be sent one by one, and returns them in groups.
+    /// If there are too many files to upload individually, removes the smaller ones and returns
+    /// them grouped into archives.
     fn take_archived(&mut self) -> Vec<Vec<ArchiveEntry>> {
         if self.files.len() <= SEPARATE_FILES_MAX {
             return Vec::new();
         }
-        let local = self.files.iter().filter_map(|(name, file)| {
+        let local_entries = self.files.iter().filter_map(|(name, file)| {
             let may_pack = matches!(file.contents, Contents::Local) && name.levels_up() == 0;
             let bytes = may_pack.then(|| fs::metadata(&file.path).ok())??.len();
             let (name, path) = (name.as_bytes().into_owned(), file.path.clone());
             Some(LocalFile { name, path, bytes })
         });
-        let DirectoryFiles { archived, .. } = DirectoryFiles::of_many(local.collect());
+        let DirectoryFiles { archived, .. } = DirectoryFiles::of_many(local_entries.collect());
         let packed = BTreeSet::from_iter(archived.iter().flatten().map(ArchiveEntry::name));
         self.files
             .retain(|name, _| !packed.contains(&*name.as_bytes()));
@@ -275,5 +279,5 @@ impl SandboxFiles {
     }
 }
 
-/// The most files of one task that are uploaded individually.
+/// Maximum number of files per task that are uploaded individually.
 const SEPARATE_FILES_MAX: usize = 1_024;

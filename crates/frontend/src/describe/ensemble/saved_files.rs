@@ -1,6 +1,8 @@
-//! The files returned by a failed or cancelled task that has a checkpoint. A retry gets all of
-//! these files or none, because a checkpoint without its outputs, or the reverse, gives a wrong
-//! result.
+//! Keeps a task's *saved files* together: the checkpoint and partial outputs that it returned when
+//! it failed or was cancelled.
+//!
+//! A retry gets all of them or none, because a checkpoint that does not match the outputs gives a
+//! wrong result.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -16,15 +18,16 @@ use crate::records::dirs;
 use crate::records::run_record::short_contents;
 
 impl Ensemble {
-    /// Reads what earlier runs have delivered to this directory, if the tasks have checkpoints.
+    /// Loads the list of files that earlier runs downloaded to this directory, if the tasks use
+    /// checkpoints.
     ///
     /// # Errors
     /// Fails if a record cannot be read.
     pub fn find_saved_files(&mut self) -> Result<(), CommandError> {
         if self.settings.checkpoint && self.in_place().is_none() {
-            let here = env::current_dir().unwrap_or_default();
-            let deliveries = Deliveries::of_directory(&dirs::state()?, &here)?;
-            self.deliveries = Some((here, deliveries));
+            let current_dir = env::current_dir().unwrap_or_default();
+            let deliveries = Deliveries::of_directory(&dirs::state()?, &current_dir)?;
+            self.deliveries = Some((current_dir, deliveries));
         }
         Ok(())
     }
@@ -37,25 +40,25 @@ impl Ensemble {
         sandbox_files: &mut SandboxFiles,
         input_files: &mut InputFiles,
     ) -> Result<(), EnsembleError> {
-        let Some((here, deliveries)) = &self.deliveries else {
+        let Some((current_dir, deliveries)) = &self.deliveries else {
             return Ok(());
         };
-        let mut completed = Vec::new();
+        let mut completed_tasks = Vec::new();
         for (name, path) in sandbox_files.local_files() {
-            let path = PathBuf::from_iter(here.join(path).components());
-            let last = deliveries
+            let path = PathBuf::from_iter(current_dir.join(path).components());
+            let last_delivery = deliveries
                 .to(&path)
                 .last()
                 .filter(|delivery| delivery.together.len() > 1);
-            let Some(saved) = last.filter(|delivery| !completed.contains(&delivery.source)) else {
+            let Some(saved) = last_delivery.filter(|delivery| !completed_tasks.contains(&delivery.source)) else {
                 continue;
             };
             if !is_intact(input_files, &path, saved.digest) {
                 continue;
             }
             let files = saved.together.iter().filter(|(_, digest)| *digest != 0);
-            // A saved file gets its task id as an extension if an older, complete result has its
-            // name.
+            // A renamed file makes the set unusable. A saved file gets its task id as an extension
+            // if an older, complete result already has its name.
             let is_renamed =
                 |path: &Path| path.extension() == Some(saved.source.task.to_string().as_ref());
             if files
@@ -65,7 +68,7 @@ impl Ensemble {
                 for (name, path) in names_beside(saved, &name, &path) {
                     sandbox_files.add_path(input_files, &name, path)?;
                 }
-                completed.push(saved.source);
+                completed_tasks.push(saved.source);
             } else if !sandbox_files
                 .explicit_names()
                 .iter()
@@ -90,13 +93,14 @@ fn is_intact(input_files: &mut InputFiles, path: &Path, digest: u64) -> bool {
         .is_ok_and(|(file, _)| short_contents(file.digest) == digest)
 }
 
-/// Returns the files of a task with their names in a sandbox in which `path` has `name`.
+/// Returns the sandbox name and local path of each saved file, given that `path` is called `name`
+/// in the sandbox.
 fn names_beside<'a>(saved: &'a Delivery, name: &RelPath, path: &Path) -> Vec<(RelPath, &'a Path)> {
-    let top = path.ancestors().nth(name.parts().count()).unwrap_or(path);
+    let output_root = path.ancestors().nth(name.parts().count()).unwrap_or(path);
     let files = saved.together.iter().filter(|(_, digest)| *digest != 0);
-    let named = files.filter_map(|(path, _)| {
-        let name = path.strip_prefix(top).ok()?.as_os_str().as_encoded_bytes();
+    let entries = files.filter_map(|(path, _)| {
+        let name = path.strip_prefix(output_root).ok()?.as_os_str().as_encoded_bytes();
         Some((RelPath::of_bytes(name).ok()?, path.as_path()))
     });
-    named.collect()
+    entries.collect()
 }

@@ -1,4 +1,5 @@
-//! The description of an ensemble, from command-line options or from a library client.
+//! The description of an ensemble, the set of tasks that one command expands to. It comes from
+//! command-line options or from a library client.
 
 use muster_proto::task::Template;
 
@@ -6,16 +7,16 @@ use super::RowOption;
 use crate::describe::arguments::TableOptions;
 use crate::describe::task_options::TaskOptions;
 
-/// The way in which lists of arguments are read and combined, as GNU parallel's options say.
+/// GNU parallel's options for reading and combining argument lists.
 #[derive(Clone, Debug, Default)]
 pub struct ArgumentOptions {
-    /// Entries of lists end with NUL instead of a line break.
+    /// Whether list entries end with NUL instead of a line break.
     pub is_null_separated: bool,
-    /// The separator, the header and the values of lists and tables.
+    /// How to split lists and tables into columns, find their header, and read their values.
     pub table: TableOptions,
-    /// Whether the placeholders of `--plus` are filled.
+    /// Whether the extra placeholders of `--plus` are enabled.
     pub has_plus: bool,
-    /// All sources advance together.
+    /// Whether the lists are zipped (`--link`) instead of forming all combinations.
     pub is_linked: bool,
     /// The number of arguments that each task takes, as set by `-N`.
     pub arguments_per_task: Option<u64>,
@@ -29,25 +30,25 @@ pub struct EnsembleSpec {
     pub command: Vec<String>,
     /// A range of numbers, `FIRST-LAST[:STEP]`, with a task for each.
     pub array: Option<String>,
-    /// A file with a task on each line; `-` is standard input.
+    /// A file whose lines each become a task; `-` is standard input.
     pub each_line: Option<String>,
-    /// A table with a task in each row.
+    /// A table whose rows each become a task.
     pub from_csv: Option<String>,
-    /// Other texts that the tasks fill, such as the directory of outputs.
+    /// Other strings with placeholders, such as the output directory.
     pub filled_texts: Vec<String>,
     /// Resource and time options whose values are expanded for each row. They override `settings`.
     pub row_options: Vec<(RowOption, String)>,
-    /// The options, of which the ensemble reads the files, the shell and the category.
+    /// The task options. The ensemble takes the files, the shell and the category from them.
     pub options: TaskOptions,
-    /// The settings that all tasks share. The ensemble sets its command, files and category.
+    /// The settings that all tasks share. The ensemble fills in the command, files and category.
     pub settings: Template,
-    /// The way in which lists of arguments are read and combined.
     pub argument_options: ArgumentOptions,
     /// Whether arguments may come from standard input.
     pub may_read_stdin: bool,
-    /// Whether the command has neither arguments nor placeholders, whatever its words look like.
+    /// Whether to run the command as is, without interpreting `:::` or placeholders.
     pub is_verbatim: bool,
-    /// The call of `muster.map` that gives the arguments, instead of the command line.
+    /// The Python `muster.map` call that supplies the arguments, if they do not come from the
+    /// command line.
     pub map: Option<std::sync::Arc<super::MapSpec>>,
 }
 
@@ -56,8 +57,8 @@ impl EnsembleSpec {
     pub(crate) fn argument_files(&self) -> impl Iterator<Item = &String> {
         let sources = self.command.chunk_by(|_, word| !word.starts_with(":::"));
         let lists = sources
-            .filter(|words| words[0].starts_with("::::"))
-            .flat_map(|words| &words[1..]);
+            .filter(|source| source[0].starts_with("::::"))
+            .flat_map(|source| &source[1..]);
         lists.chain(&self.each_line).chain(&self.from_csv)
     }
 }

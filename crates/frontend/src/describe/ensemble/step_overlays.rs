@@ -1,8 +1,10 @@
-//! Gives a task's input directories the files that earlier steps write, but that are not downloaded
-//! yet. Otherwise the task would compute from old copies.
+//! Updates a task's input directories with outputs of earlier steps that have not been downloaded
+//! yet. Otherwise the task would read stale local copies. A *step* is one command in a chain of
+//! dependent commands.
 //!
-//! A declared name becomes an ordinary dependency on that output. If a step declares a pattern or
-//! `--output .`, only the worker learns the names, so the task gets an [`Overlay`].
+//! A named output becomes an ordinary dependency. If a step declares a pattern or `--output .`, the
+//! file names are not known in advance, so the task gets an [`Overlay`]: the worker copies that
+//! step's outputs over the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -38,31 +40,32 @@ struct StepTask {
     predecessors: Vec<TaskRange>,
     /// The number of steps before the task.
     step: u32,
-    /// The directory of the outputs, relative to the current directory.
+    /// The output directory, relative to the current directory.
     place: String,
-    /// The declared names and patterns, unless the outputs are already on this disk.
+    /// The declared output names and patterns. Empty if the outputs are already local.
     pending: Vec<String>,
 }
 
 impl StepGraph {
-    /// Follows the dependencies of `predecessors` through the records.
+    /// Builds the graph by following the dependencies of `predecessors` through the local run
+    /// records.
     pub fn read(
         client: &Client,
         records: &mut RecordedTasks,
         predecessors: &TaskSet,
-        here: &Path,
+        current_dir: &Path,
     ) -> Result<StepGraph, FileError> {
         let mut graph = StepGraph {
             supports_overlays: client.supports_overlays(),
             ..StepGraph::default()
         };
-        let (mut open, mut seen) = (Vec::from_iter(predecessors.ranges()), TaskSet::default());
-        while let Some(range) = open.pop() {
+        let (mut to_visit, mut seen) = (Vec::from_iter(predecessors.ranges()), TaskSet::default());
+        while let Some(range) = to_visit.pop() {
             for task in seen.absent_in(range).into_iter().flat_map(tasks_of) {
-                if let Some(found) = records.find(client, task)? {
-                    let step = StepTask::new(found, here);
-                    open.extend(&step.predecessors);
-                    graph.summary.commands.insert(found.run.start.command);
+                if let Some(recorded_task) = records.find(client, task)? {
+                    let step = StepTask::new(recorded_task, current_dir);
+                    to_visit.extend(&step.predecessors);
+                    graph.summary.commands.insert(recorded_task.run.start.command);
                     graph.summary.count = graph.summary.count.max(step.step + 1);
                     graph.has_pending_outputs |= !step.pending.is_empty();
                     graph.has_pending_directory |=
@@ -76,44 +79,44 @@ impl StepGraph {
         Ok(graph)
     }
 
-    /// Returns whether a task with `--output .` has not been downloaded yet.
+    /// Returns whether the outputs of a task with `--output .` have yet to be downloaded.
     pub fn has_pending_directory(&self) -> bool {
         self.has_pending_directory
     }
 
-    /// Returns the tasks in `open` and their own predecessors, if they have pending outputs.
-    fn find_pending(&self, mut open: Vec<TaskRange>) -> BTreeMap<TaskId, &StepTask> {
-        let (mut found, mut seen) = (BTreeMap::new(), TaskSet::default());
-        while let Some(range) = open.pop() {
+    /// Returns the tasks with pending outputs among `to_visit` and their transitive predecessors.
+    fn find_pending(&self, mut to_visit: Vec<TaskRange>) -> BTreeMap<TaskId, &StepTask> {
+        let (mut pending_tasks, mut seen) = (BTreeMap::new(), TaskSet::default());
+        while let Some(range) = to_visit.pop() {
             for (first, last) in seen.absent_in(range) {
                 for (id, task) in self.tasks.range(first..=last) {
-                    open.extend(&task.predecessors);
-                    found.extend((!task.pending.is_empty()).then_some((*id, task)));
+                    to_visit.extend(&task.predecessors);
+                    pending_tasks.extend((!task.pending.is_empty()).then_some((*id, task)));
                 }
             }
             seen.insert_range(range);
         }
-        found
+        pending_tasks
     }
 }
 
 impl StepTask {
-    fn new(found: TaskInRun<'_>, here: &Path) -> StepTask {
-        let start = &found.run.start;
+    fn new(recorded_task: TaskInRun<'_>, current_dir: &Path) -> StepTask {
+        let start = &recorded_task.run.start;
         let dependencies = start
             .dependencies
             .iter()
-            .filter_map(|all| all.of_task(found.number));
-        let is_here = start.is_in_place
-            || found.run.last_end(found.number).is_some_and(|end| {
+            .filter_map(|dependency| dependency.of_task(recorded_task.number));
+        let is_local = start.is_in_place
+            || recorded_task.run.last_end(recorded_task.number).is_some_and(|end| {
                 end.failure.is_none()
                     && end
                         .delivered
                         .iter()
-                        .all(|(path, _)| start.locate(path).starts_with(here))
+                        .all(|(path, _)| start.locate(path).starts_with(current_dir))
             });
-        let outputs = found.planned.and_then(|planned| {
-            let place = normalize(&place_below(&start.locate(&planned.place), here)?);
+        let outputs = recorded_task.planned.and_then(|planned| {
+            let output_dir = normalize(&place_below(&start.locate(&planned.place), current_dir)?);
             let names = planned.outputs.iter().map(|name| {
                 if is_pattern(name) {
                     name.clone()
@@ -121,18 +124,18 @@ impl StepTask {
                     normalize(name)
                 }
             });
-            (!is_here).then(|| (place, names.collect()))
+            (!is_local).then(|| (output_dir, names.collect()))
         });
-        let (place, pending) = outputs.unwrap_or_default();
+        let (output_dir, pending) = outputs.unwrap_or_default();
         StepTask {
             predecessors: successes(dependencies),
             step: start.earlier_steps.count,
-            place,
+            place: output_dir,
             pending,
         }
     }
 
-    /// Returns whether the output `name` may have files in `directory`.
+    /// Returns whether the output `name` may put files in `directory`.
     fn reaches(&self, name: &str, directory: &str) -> bool {
         let fixed_part = if is_pattern(name) {
             PathPattern::new(name).base()
@@ -159,7 +162,7 @@ impl StepTask {
 }
 
 impl Ensemble {
-    /// Returns the steps before this ensemble, after [`Ensemble::find_passed_files`].
+    /// Returns a summary of the earlier steps. Valid after [`Ensemble::find_passed_files`].
     pub(crate) fn earlier_steps(&self) -> &EarlierSteps {
         &self.steps.summary
     }
@@ -172,17 +175,17 @@ impl Ensemble {
     }
 
     /// Returns the dependencies that bring the input directories of a row up to date. The outputs
-    /// in `passed` are already taken from predecessors.
+    /// in `predecessor_files` are already taken from predecessors.
     pub(super) fn directory_updates(
         &self,
         row: &Row,
-        passed: &[Dependency],
+        predecessor_files: &[Dependency],
     ) -> Result<Vec<Dependency>, EnsembleError> {
         let directories = self.outdated_directories(row);
         if directories.is_empty() {
             return Ok(Vec::new());
         }
-        let (mut named, mut overlays, mut needs_overlays) = (BTreeMap::new(), Vec::new(), false);
+        let (mut named_outputs, mut overlays, mut needs_overlays) = (BTreeMap::new(), Vec::new(), false);
         for (id, task) in self
             .steps
             .find_pending(successes(self.dependencies_of(row.number)))
@@ -201,14 +204,15 @@ impl Ensemble {
                 }
                 for name in names {
                     let path = join(&task.place, name);
-                    // A named directory would replace the local one, which may have other results.
+                    // A directory needs an overlay too. As an ordinary dependency it would replace
+                    // the local directory, which may hold other results.
                     needs_overlays |= is_pattern(name)
                         || local_path(&path).is_dir()
-                        || named.insert(path, (id, name)).is_some();
+                        || named_outputs.insert(path, (id, name)).is_some();
                 }
             }
         }
-        if overlays.len().max(named.len()) + passed.len() >= PREDECESSORS_MAX {
+        if overlays.len().max(named_outputs.len()) + predecessor_files.len() >= PREDECESSORS_MAX {
             return Err(EnsembleError::ManyPassedFiles);
         }
         if needs_overlays && self.steps.supports_overlays {
@@ -219,11 +223,11 @@ impl Ensemble {
         }
         for dependency in self
             .dependencies_of(row.number)
-            .chain(passed.iter().cloned())
+            .chain(predecessor_files.iter().cloned())
         {
-            named.remove(dependency.input_name().map_or("", RelPath::as_str));
+            named_outputs.remove(dependency.input_name().map_or("", RelPath::as_str));
         }
-        let outputs = named.into_iter().filter_map(|(path, (id, name))| {
+        let outputs = named_outputs.into_iter().filter_map(|(path, (id, name))| {
             Some(on_task(
                 id,
                 DependencyKind::of_output(RelPath::new(name).ok()?, RelPath::new(&path).ok()?),
@@ -241,7 +245,8 @@ impl Ensemble {
         }
         for input in self.shared_plan().into_iter().chain(self.own_plan(row)) {
             let path = normalize(&input.source);
-            // A step with `--output .` may write any earlier result again.
+            // Update the whole sandbox if the input is `.`, or is an earlier result that a step
+            // with `--output .` may rewrite.
             if path.is_empty()
                 || self.steps.has_pending_directory && self.passed_files.is_earlier_result(&path)
             {

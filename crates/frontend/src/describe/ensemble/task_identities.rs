@@ -1,6 +1,7 @@
-//! The identity of a task: its command, its `--env` variables, its input names, and its outputs
-//! with their destinations. Records store a digest of the identity, so its computation must not
-//! change.
+//! Computes task identities, by which a resumed run matches its tasks with those of earlier runs.
+//!
+//! An identity is a digest of the task's command, `--env` variables, input names, and outputs with
+//! their destinations. It is stored in run records, so the computation must not change.
 
 use std::collections::HashMap;
 use std::env;
@@ -19,10 +20,11 @@ use crate::describe::task_options::{PassedVariables, select_variables};
 #[derive(Debug)]
 pub struct TaskIdentities {
     variables: Vec<(String, PlaceholderText)>,
-    /// The directories to which outputs and streams go.
+    /// The destinations of output files, standard output and standard error.
     places: Vec<PlaceholderText>,
     current_dir: PathBuf,
-    /// The identities of the first tasks. Identical tasks are distinguished by their order.
+    /// The identities computed so far, in task order. Duplicate tasks are distinguished by their
+    /// order.
     first: Vec<u64>,
     repeats: HashMap<u64, u32>,
 }
@@ -31,8 +33,8 @@ impl TaskIdentities {
     /// Tasks up to this number keep their identity when they are reordered.
     pub const MOVABLE_MAX: u64 = 1_000_000;
 
-    /// Prepares the identities of the ensemble that `spec` describes. Its filled texts are the
-    /// directory of outputs, and further places of results.
+    /// Prepares to compute identities. `spec.filled_texts` holds the output directory, followed by
+    /// any other result paths.
     pub fn new(spec: &EnsembleSpec, ensemble: &Ensemble) -> TaskIdentities {
         let mut variables = select_variables(&spec.options.env, PassedVariables::None);
         variables.sort_by(|a, b| a.0.cmp(&b.0));
@@ -44,15 +46,15 @@ impl TaskIdentities {
             .iter()
             .flat_map(|map| &map.renamed_outputs)
             .map(|(_, path)| path);
-        let places = spec
+        let result_paths = spec
             .filled_texts
             .iter()
             .skip(usize::from(!has_outputs || is_generated))
             .chain(renamed);
         TaskIdentities {
             variables: variables.into_iter().map(parse).collect(),
-            places: places
-                .map(|place| ensemble.parse_placeholders(place))
+            places: result_paths
+                .map(|destination| ensemble.parse_placeholders(destination))
                 .collect(),
             current_dir: env::current_dir().unwrap_or_default(),
             first: Vec::new(),
@@ -60,16 +62,16 @@ impl TaskIdentities {
         }
     }
 
-    /// Returns the digest of the identity of the task with this number, counted from 1.
+    /// Returns the identity of the task with this number, counted from 1.
     pub fn of(&mut self, ensemble: &Ensemble, number: u64) -> u64 {
         if number > TaskIdentities::MOVABLE_MAX {
             return short_digest(&(self.describe(ensemble, number), number));
         }
         for next in self.first.len() as u64 + 1..=number {
-            let described = self.describe(ensemble, next);
-            let repeats = self.repeats.entry(described).or_default();
-            self.first.push(described.wrapping_add(u64::from(*repeats)));
-            *repeats += 1;
+            let digest = self.describe(ensemble, next);
+            let duplicates = self.repeats.entry(digest).or_default();
+            self.first.push(digest.wrapping_add(u64::from(*duplicates)));
+            *duplicates += 1;
         }
         self.first[number as usize - 1]
     }
@@ -78,9 +80,9 @@ impl TaskIdentities {
         let row = ensemble.sources.row_of(number).unwrap_or_else(Row::empty);
         let has_files =
             !(ensemble.inputs.is_empty() && ensemble.outputs.is_empty() && self.places.is_empty());
-        let named = has_files.then(|| name_arguments(&row, ensemble.files.entries()).ok());
-        let named = named.flatten();
-        let sandbox_row = named.as_ref().map_or(&row, |(row, _)| row);
+        let renamed_row = has_files.then(|| name_arguments(&row, ensemble.files.entries()).ok());
+        let renamed_row = renamed_row.flatten();
+        let sandbox_row = renamed_row.as_ref().map_or(&row, |(row, _)| row);
         let variables = self
             .variables
             .iter()
@@ -93,10 +95,10 @@ impl TaskIdentities {
             let name = output.name.fill_with(sandbox_row, escape_pattern);
             (name, output.location == OutputLocation::Master)
         });
-        let places = self.places.iter().map(|place| {
+        let result_paths = self.places.iter().map(|destination| {
             let path = self
                 .current_dir
-                .join(local_path(&place.fill_local(&row, sandbox_row)));
+                .join(local_path(&destination.fill_local(&row, sandbox_row)));
             os_text::encode(
                 PathBuf::from_iter(path.components())
                     .as_os_str()
@@ -105,7 +107,7 @@ impl TaskIdentities {
             .into_owned()
         });
         let destinations = ensemble.destination_texts(sandbox_row);
-        let places = places.chain(destinations.map(|(name, place)| format!("{name}={place}")));
+        let result_paths = result_paths.chain(destinations.map(|(name, destination)| format!("{name}={destination}")));
         let (mut inputs, mut outputs) = (Vec::from_iter(inputs), Vec::from_iter(outputs));
         inputs.sort();
         outputs.sort();
@@ -115,15 +117,15 @@ impl TaskIdentities {
             Vec::from_iter(variables),
             inputs,
             outputs,
-            Vec::from_iter(places),
+            Vec::from_iter(result_paths),
         ))
     }
 }
 
-/// Returns 64 bits of the digest of a value.
+/// Returns the first 64 bits of the BLAKE3 hash of `value`'s JSON form.
 pub(crate) fn short_digest(value: &impl Serialize) -> u64 {
     let mut digest = [0; 8];
-    // Texts, numbers and lists always have a JSON form.
+    // Serializing strings, numbers and lists cannot fail.
     let bytes = serde_json::to_vec(value).unwrap_or_default();
     digest.copy_from_slice(&blake3::hash(&bytes).as_bytes()[..8]);
     u64::from_le_bytes(digest)

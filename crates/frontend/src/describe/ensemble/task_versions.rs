@@ -1,7 +1,8 @@
-//! Finds the files of this host that tasks use, and takes their fingerprints.
+//! Fingerprints the local files that tasks use, so that a resumed run can tell which tasks are out
+//! of date.
 //!
-//! This covers uploaded files, and also files that the command or `--input` names without uploading
-//! them, because the task runs in place or the path is absolute.
+//! This covers uploaded files, and also files that are used *in place* (without a copy), because
+//! the task runs in the user's directory or the path is absolute.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
@@ -23,23 +24,23 @@ use crate::records::fingerprint::{self, Directories, FileSet, InputState, Listin
 use crate::records::run_record::short_contents;
 use crate::records::run_record::{RunStart, text_of};
 
-/// Takes the fingerprints of an ensemble's inputs. It reads each file once.
+/// Fingerprints the inputs of a run's tasks, reading each file once.
 #[derive(Debug)]
 pub struct TaskVersions {
-    /// The directories that were read.
+    /// The listings of the input directories read so far.
     pub directories: Directories,
     start: RunStart,
-    /// Finds the files that a command in place names.
+    /// Finds the files that an in-place command names.
     files: CommandFiles,
-    /// Fingerprints by path, as far as they are cached.
+    /// Cache of fingerprints by path.
     known: HashMap<String, u64>,
 }
 
-/// The path of each input by its name, and whether it is sent.
+/// Maps each input's name to its path and to whether it is uploaded.
 pub(crate) type Sources = BTreeMap<String, (String, bool)>;
 
 impl TaskVersions {
-    /// Prepares for the run that begins with `start`.
+    /// Creates a fingerprinter for the run that `start` describes.
     pub fn new(start: &RunStart) -> TaskVersions {
         TaskVersions {
             directories: Directories::new(),
@@ -49,12 +50,12 @@ impl TaskVersions {
         }
     }
 
-    /// Returns the files of the task at `at`, or the shared files if `at` is `None`. Inputs at
+    /// Returns the files of the task at `position`, or the shared files if `position` is `None`. Inputs at
     /// sites still need [`Ensemble::add_site_digests`].
-    pub fn read(&mut self, ensemble: &Ensemble, at: Option<u64>) -> FileSet {
-        let mut set = self.find(ensemble, at);
+    pub fn read(&mut self, ensemble: &Ensemble, position: Option<u64>) -> FileSet {
+        let mut set = self.find(ensemble, position);
         self.add_fingerprints(ensemble, &mut set);
-        if at.is_none() {
+        if position.is_none() {
             for (name, value) in ensemble.exported_values() {
                 let (path, fingerprint) = (name.clone(), short_digest(&value.as_encoded_bytes()));
                 set.inputs.insert(
@@ -70,15 +71,15 @@ impl TaskVersions {
         set
     }
 
-    /// Returns the files of several tasks, and reads several files at once. Their digests are added to
-    /// `digests`, so that the upload need not hash them again.
+    /// Like `read` for several tasks, hashing files in parallel. Adds their digests to `digests`,
+    /// so that the upload need not hash them again.
     pub(crate) fn read_rows(
         &mut self,
         ensemble: &Ensemble,
         rows: &[u64],
         digests: &mut fingerprint::HashedFiles,
     ) -> Vec<FileSet> {
-        let mut sets = parallel_files::map_rows(rows, |at| self.find(ensemble, Some(*at)));
+        let mut sets = parallel_files::map_rows(rows, |position| self.find(ensemble, Some(*position)));
         if self.known.len() >= KNOWN_MAX {
             self.known.clear();
         }
@@ -86,13 +87,13 @@ impl TaskVersions {
             .iter()
             .flat_map(|set| set.inputs.values())
             .map(|input| &input.path);
-        let unknown = Vec::from_iter(BTreeSet::from_iter(
+        let uncached_paths = Vec::from_iter(BTreeSet::from_iter(
             paths.filter(|path| !self.known.contains_key(*path)),
         ));
-        let hashed = parallel_files::map(&unknown, |path| {
+        let hashed = parallel_files::map(&uncached_paths, |path| {
             fingerprint::hash_small(&self.start.locate(path))
         });
-        for (path, hashed) in unknown.into_iter().zip(hashed) {
+        for (path, hashed) in uncached_paths.into_iter().zip(hashed) {
             if let Some((stamp, digest)) = hashed {
                 self.known.insert(path.clone(), short_contents(digest));
                 digests.insert(local_path(path), (stamp, digest));
@@ -109,9 +110,9 @@ impl TaskVersions {
         }
     }
 
-    /// Returns the files like [`TaskVersions::read`], without their fingerprints.
-    fn find(&self, ensemble: &Ensemble, at: Option<u64>) -> FileSet {
-        let row = ensemble.row_at(at);
+    /// Like [`TaskVersions::read`], but leaves the fingerprints zero.
+    fn find(&self, ensemble: &Ensemble, position: Option<u64>) -> FileSet {
+        let row = ensemble.row_at(position);
         let mut set = FileSet::default();
         let mut add = |name: String, path: &str, is_in_place, is_declared| {
             let path = self.start.recorded_text(path);
@@ -125,8 +126,8 @@ impl TaskVersions {
                 },
             );
         };
-        let after_cd = at
-            .and_then(|at| ensemble.files_above_entered_directory(at))
+        let after_cd = position
+            .and_then(|position| ensemble.files_above_entered_directory(position))
             .unwrap_or_default();
         for word in ensemble
             .words_used_in_place(row.as_ref())
@@ -139,25 +140,25 @@ impl TaskVersions {
                 add(word.clone(), &word, true, false);
             }
         }
-        for (name, (path, is_sent)) in self.sources(ensemble, at) {
+        for (name, (path, is_sent)) in self.sources(ensemble, position) {
             add(name, &path, !is_sent, false);
         }
         let empty = Row::empty();
-        let filled = row.as_ref().unwrap_or(&empty);
+        let row_or_empty = row.as_ref().unwrap_or(&empty);
         for option in ensemble
             .inputs_in_place
             .iter()
-            .filter(|option| option.has_placeholders() == at.is_some())
+            .filter(|option| option.has_placeholders() == position.is_some())
         {
-            for PlannedInput { source, .. } in option.plan(filled, filled) {
+            for PlannedInput { source, .. } in option.plan(row_or_empty, row_or_empty) {
                 add(source.clone(), &source, true, true);
             }
         }
         for output in ensemble.in_place().iter().flat_map(|_| &ensemble.outputs) {
-            if output.name.has_placeholders() == at.is_some() {
+            if output.name.has_placeholders() == position.is_some() {
                 set.named.push(
                     self.start
-                        .recorded_text(&output.name.fill_with(filled, super::escape_pattern)),
+                        .recorded_text(&output.name.fill_with(row_or_empty, super::escape_pattern)),
                 );
             }
         }
@@ -168,9 +169,9 @@ impl TaskVersions {
     /// them.
     pub(crate) fn input_paths(&self, ensemble: &Ensemble) -> BTreeSet<String> {
         let tasks = (0..ensemble.task_count().min(super::CHECKED_ROWS_MAX)).map(Some);
-        let paths_of = |at: &Option<u64>| {
+        let paths_of = |position: &Option<u64>| {
             Vec::from_iter(
-                self.sources(ensemble, *at)
+                self.sources(ensemble, *position)
                     .into_values()
                     .map(|(path, _)| path),
             )
@@ -183,39 +184,39 @@ impl TaskVersions {
             .collect()
     }
 
-    /// Returns the inputs that are sent, and the single files that the command names in place.
-    pub(crate) fn sources(&self, ensemble: &Ensemble, at: Option<u64>) -> Sources {
-        let (pattern, row) = (&ensemble.command_pattern, ensemble.row_at(at));
-        let declared = Declarations {
+    /// Returns the uploaded inputs, and the files that the command uses in place.
+    pub(crate) fn sources(&self, ensemble: &Ensemble, position: Option<u64>) -> Sources {
+        let (pattern, row) = (&ensemble.command_pattern, ensemble.row_at(position));
+        let declarations = Declarations {
             outputs: &|| ensemble.declared_outputs(),
             inputs: &SentFiles::default,
         };
-        let sent = |inputs: Vec<PlannedInput>| {
+        let as_uploaded = |inputs: Vec<PlannedInput>| {
             inputs
                 .into_iter()
                 .map(|input| (input.name, (input.source, true)))
         };
-        let staying = |path: String| (path.clone(), (path, false));
+        let as_in_place = |path: String| (path.clone(), (path, false));
         let is_file = |path: &String| local_path(path).is_file();
         let mut sources: Sources = match (ensemble.in_place(), &row) {
-            (None, None) => sent(ensemble.shared_plan()).collect(),
-            (None, Some(row)) => sent(ensemble.own_plan(row)).collect(),
+            (None, None) => as_uploaded(ensemble.shared_plan()).collect(),
+            (None, Some(row)) => as_uploaded(ensemble.own_plan(row)).collect(),
             (Some(_), None) => self
                 .files
-                .shared(pattern, &declared)
+                .shared(pattern, &declarations)
                 .into_iter()
-                .map(|file| staying(file.path))
+                .map(|file| as_in_place(file.path))
                 .collect(),
             (Some(_), Some(row)) => {
-                let named = self
+                let named_paths = self
                     .files
-                    .own(pattern, row, row, &declared)
+                    .own(pattern, row, row, &declarations)
                     .into_iter()
                     .map(|file| file.path);
-                named
+                named_paths
                     .chain(row.values.iter().cloned())
                     .filter(is_file)
-                    .map(staying)
+                    .map(as_in_place)
                     .collect()
             }
         };
@@ -223,15 +224,16 @@ impl TaskVersions {
             ensemble
                 .absolute_words(row.as_ref())
                 .filter(is_file)
-                .map(staying),
+                .map(as_in_place),
         );
         sources
     }
 
-    /// Returns whether a directory contains the run itself, as `.`, `/tmp` and the home directory do.
+    /// Returns whether `word` is a directory that contains the working, temporary or home
+    /// directory.
     fn contains_run(&self, word: &str) -> bool {
         let path = local_path(word);
-        let inside = [
+        let run_dirs = [
             local_path(&self.start.directory),
             env::temp_dir(),
             "/tmp".into(),
@@ -240,19 +242,19 @@ impl TaskVersions {
         path.is_dir()
             && path
                 .canonicalize()
-                .is_ok_and(|path| inside.iter().any(|inner| inner.starts_with(&path)))
+                .is_ok_and(|path| run_dirs.iter().any(|inner| inner.starts_with(&path)))
     }
 
     fn fingerprint(&mut self, input: &InputState, excluded: &ExcludedPaths) -> u64 {
-        if let Some(known) = self.known.get(&input.path) {
-            return *known;
+        if let Some(cached) = self.known.get(&input.path) {
+            return *cached;
         }
         let path = self.start.locate(&input.path);
         let fingerprint = match path.metadata() {
-            // A URL, or a file that is not here yet.
+            // Fingerprint only the path, because this is a URL or a file that does not exist yet.
             Err(_) => short_digest(&input.path),
-            Ok(found) if found.is_dir() => self.read_directory(input, excluded),
-            Ok(found) => fingerprint::of_file(&path, &found, None),
+            Ok(metadata) if metadata.is_dir() => self.read_directory(input, excluded),
+            Ok(metadata) => fingerprint::of_file(&path, &metadata, None),
         };
         if self.known.len() >= KNOWN_MAX {
             self.known.clear();
@@ -264,7 +266,7 @@ impl TaskVersions {
     fn read_directory(&mut self, input: &InputState, excluded: &ExcludedPaths) -> u64 {
         let path = self.start.locate(&input.path);
         let is_only_named = input.is_in_place && !input.is_declared;
-        let below = fingerprint::files_below(
+        let scan = fingerprint::files_below(
             &path,
             if is_only_named {
                 fingerprint::NAMED_ENTRIES_MAX
@@ -273,16 +275,16 @@ impl TaskVersions {
             },
             &|name| excluded.leaves_out(&input.path, name),
         );
-        if below.is_cut {
+        if scan.is_cut {
             return fingerprint::UNCOMPARED;
         }
-        let listing = Listing::from_iter(below.files.into_iter().map(|(name, found)| {
+        let listing = Listing::from_iter(scan.files.into_iter().map(|(name, metadata)| {
             let path = path.join(local_path(&name));
-            if found.is_dir() {
+            if metadata.is_dir() {
                 // A symbolic link to a directory is fingerprinted by its target path.
                 return (name, short_digest(&path.read_link().ok()));
             }
-            (name, fingerprint::of_file(&path, &found, None))
+            (name, fingerprint::of_file(&path, &metadata, None))
         }));
         let fingerprint = short_digest(&listing);
         self.directories.insert(fingerprint, listing);
@@ -291,7 +293,8 @@ impl TaskVersions {
 }
 
 impl Ensemble {
-    /// Gives the inputs at sites their fingerprints, once the sites have been asked.
+    /// Sets the fingerprints of the inputs in site storage. Call this after the sites have been
+    /// queried.
     pub fn add_site_digests(&self, files: &mut FileSet) {
         let digests = self.site_digests();
         for input in files.inputs.values_mut().filter(|_| !digests.is_empty()) {
@@ -309,20 +312,20 @@ impl Ensemble {
         self.declared_outputs().covers(path)
     }
 
-    /// Returns whether an output that the task at `at` must have returned is not in its place.
-    pub fn lacks_output(&self, at: u64, output_dir: &PlaceholderText) -> bool {
-        self.results_of(at, OutputLocation::Master)
+    /// Returns whether a named output of the task at `position` is missing locally.
+    pub fn lacks_output(&self, position: u64, output_dir: &PlaceholderText) -> bool {
+        self.results_of(position, OutputLocation::Master)
             .into_iter()
             .any(|name| {
                 let directory = self
                     .in_place()
-                    .map_or_else(|| self.fill(output_dir, at), |_| ".".to_owned());
+                    .map_or_else(|| self.fill(output_dir, position), |_| ".".to_owned());
                 !is_pattern(&name) && !local_path(&directory).join(local_path(&name)).exists()
             })
     }
 
-    fn row_at(&self, at: Option<u64>) -> Option<Row> {
-        at.map(|at| self.sources.row(at).unwrap_or_else(Row::empty))
+    fn row_at(&self, position: Option<u64>) -> Option<Row> {
+        position.map(|position| self.sources.row(position).unwrap_or_else(Row::empty))
     }
 
     fn words_of(&self, row: Option<&Row>) -> Vec<CommandWord> {
@@ -330,7 +333,8 @@ impl Ensemble {
         row.map_or_else(|| pattern.shared_words(), |row| pattern.own_words(row))
     }
 
-    /// Returns the absolute paths in the command, also after `=`. Arguments are left out.
+    /// Returns the absolute paths in the command, including those after `=`, but not the row's own
+    /// values.
     fn absolute_words(&self, row: Option<&Row>) -> impl Iterator<Item = String> {
         let words = self.words_of(row).into_iter().map(|word| word.text);
         let words = words.filter(move |text| row.is_none_or(|row| !row.values.contains(text)));
@@ -341,25 +345,26 @@ impl Ensemble {
         paths.filter(|path| path.starts_with('/') && !is_kernel_path(path))
     }
 
-    /// Returns the absolute paths of files such as `../solve` in `cd case && ../solve`, in place.
-    fn files_above_entered_directory(&self, at: u64) -> Option<Vec<String>> {
+    /// For an in-place command such as `cd case && ../solve`, resolves words like `../solve` to
+    /// absolute paths.
+    fn files_above_entered_directory(&self, position: u64) -> Option<Vec<String>> {
         self.in_place()?;
-        let (directory, words) = self.entered_directory(at)?;
+        let (directory, words) = self.entered_directory(position)?;
         let resolve = |word: &str| {
             let path = local_path(&directory).join(local_path(word));
             let path = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
             (!path.is_dir()).then(|| text_of(path))
         };
-        let above = words
+        let parent_paths = words
             .iter()
             .filter_map(|word| word.rsplit('=').next())
             .filter(|word| {
-                word.starts_with("../") && !is_pattern(word) && !self.redirects(at, ">>", word)
+                word.starts_with("../") && !is_pattern(word) && !self.redirects(position, ">>", word)
             });
-        Some(above.filter_map(resolve).collect())
+        Some(parent_paths.filter_map(resolve).collect())
     }
 
-    /// Returns the words that can be paths of this host for the task itself.
+    /// Returns the command's words that the task may open as local paths.
     fn words_used_in_place(&self, row: Option<&Row>) -> BTreeSet<String> {
         let mut words = BTreeSet::from_iter(self.absolute_words(row));
         if self.in_place().is_some() {
@@ -386,11 +391,11 @@ impl Ensemble {
 fn is_kernel_path(path: &str) -> bool {
     ["/proc", "/sys", "/dev"]
         .iter()
-        .any(|top| local_path(path).starts_with(top))
+        .any(|mount_point| local_path(path).starts_with(mount_point))
         && !path.starts_with("/dev/shm/")
 }
 
-/// The most fingerprints to cache.
+/// Maximum number of cached fingerprints.
 const KNOWN_MAX: usize = 100_000;
-/// A longer argument is a script or data, not a path.
+/// Maximum length of a path. A longer argument is assumed to be a script or data.
 const PATH_BYTES_MAX: usize = 1_024;

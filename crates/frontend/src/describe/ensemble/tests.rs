@@ -6,13 +6,13 @@ use muster_proto::task::{InputFile, InputKind};
 use super::*;
 use crate::describe::sandbox_name::SandboxName;
 
-/// The ensemble of a command line whose `@` stands for `dir`.
+/// Builds an ensemble from a command line in which `@` stands for `dir`.
 fn ensemble(dir: &Path, line: &[&str]) -> Result<Ensemble, EnsembleError> {
     let dir = dir.to_str().expect("a directory with a name in text");
-    let mut words = line.iter().map(|word| word.replace('@', dir));
+    let mut arguments = line.iter().map(|word| word.replace('@', dir));
     let mut spec = EnsembleSpec::default();
-    while let Some(option) = words.next().filter(|word| word != "--") {
-        let value = words.next().expect("an option has a value");
+    while let Some(option) = arguments.next().filter(|word| word != "--") {
+        let value = arguments.next().expect("an option has a value");
         match option.as_str() {
             "--input" => spec.options.input.push(value),
             "--unpack" => spec.options.unpack.push(value),
@@ -25,7 +25,7 @@ fn ensemble(dir: &Path, line: &[&str]) -> Result<Ensemble, EnsembleError> {
             _ => panic!("{option} is no option here"),
         }
     }
-    spec.command = words.collect();
+    spec.command = arguments.collect();
     Ensemble::new(&spec)
 }
 
@@ -57,19 +57,19 @@ fn paths_inside_the_current_directory_are_not_renamed() {
         ("d/../y.txt", "y.txt", "y.txt"),
         ("größe/日本", "größe/日本", "größe/日本"),
     ] {
-        let named = SandboxName::of(path).expect(path);
+        let sandbox_name = SandboxName::of(path).expect(path);
         assert_eq!(
-            (named.word.as_str(), named.name.as_str()),
+            (sandbox_name.word.as_str(), sandbox_name.name.as_str()),
             (word, name),
             "{path}"
         );
     }
-    let odd = SandboxName::of("a\nb").expect("a name").name;
-    assert_eq!(&*odd.as_bytes(), b"a\nb");
-    let beside = SandboxName::of("../d/../y.txt").expect("a name").beside;
-    assert_eq!(&*beside.expect("a name").as_bytes(), b"../y.txt");
-    for wrong in ["/", ".", ".."] {
-        assert!(SandboxName::of(wrong).is_err(), "{wrong:?}");
+    let name_with_newline = SandboxName::of("a\nb").expect("a name").name;
+    assert_eq!(&*name_with_newline.as_bytes(), b"a\nb");
+    let relative_path = SandboxName::of("../d/../y.txt").expect("a name").beside;
+    assert_eq!(&*relative_path.expect("a name").as_bytes(), b"../y.txt");
+    for invalid in ["/", ".", ".."] {
+        assert!(SandboxName::of(invalid).is_err(), "{invalid:?}");
     }
     assert!(
         parse_name("/abs").is_err() && parse_name("a/../b").is_err() && parse_name("").is_err()
@@ -107,10 +107,10 @@ fn file_argument_is_uploaded_under_its_sandbox_name() {
     );
     let expected = Digest(*blake3::hash(b"alpha").as_bytes());
     assert_eq!(prepared.files, [(expected, dir.path().join("a.dat"))]);
-    let again = ensemble
+    let second_batch = ensemble
         .tasks(&mut input_files, 0..1)
         .expect("the first once more");
-    assert_eq!(again.files, prepared.files, "each part has its files");
+    assert_eq!(second_batch.files, prepared.files, "each part has its files");
 }
 
 #[test]
@@ -166,19 +166,19 @@ fn files_of_one_name_are_told_apart() {
     };
     for other in ["@/q/x", "@/r/x"] {
         let task = &tasks(other).expect("a task").value[0];
-        let words: Vec<&str> = task.argv.iter().collect();
-        assert_eq!(words[1], "x");
+        let arguments: Vec<&str> = task.argv.iter().collect();
+        assert_eq!(arguments[1], "x");
         assert!(
-            words[2].starts_with("../") && words[2].ends_with(&other[1..]),
-            "{words:?}"
+            arguments[2].starts_with("../") && arguments[2].ends_with(&other[1..]),
+            "{arguments:?}"
         );
         assert_eq!(task.inputs.len(), 2);
     }
     let line = ["--input", "@/p/x=one", "--input", "@/q/x=one", "--", "true"];
     let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
-    let refused = ensemble.template(&mut InputFiles::default());
-    let refused = refused.expect_err("one name for two").to_string();
-    assert!(refused.contains("as one"), "{refused}");
+    let error = ensemble.template(&mut InputFiles::default());
+    let error = error.expect_err("one name for two").to_string();
+    assert!(error.contains("as one"), "{error}");
 }
 
 #[test]
@@ -217,8 +217,8 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
         fs::write(file(n), n.to_string()).expect("a file");
     }
     fs::write(dir.path().join("many/large"), vec![7; 2 << 20]).expect("a file");
-    // Returns the entry count of each upload by digest, and how many digests are not in `before`.
-    let send = |before: &BTreeSet<Digest>| {
+    // Returns the entry count of each upload by digest, and how many digests are not in `known_digests`.
+    let send = |known_digests: &BTreeSet<Digest>| {
         let ensemble = ensemble(dir.path(), &["--input", "@/many", "--", "true"]);
         let mut input_files = InputFiles::default();
         let ensemble = ensemble.expect("an ensemble");
@@ -232,8 +232,8 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
                 .all(|input| input.name.as_str() == "many")
         );
         let entries = template.files.iter().map(|(digest, path)| {
-            let of = inputs.iter().find(|input| input.file.digest == *digest);
-            match of.expect("an input").kind {
+            let matching_input = inputs.iter().find(|input| input.file.digest == *digest);
+            match matching_input.expect("an input").kind {
                 InputKind::Archive => {
                     let mut archive = tar::Archive::new(fs::File::open(path).expect("a pack"));
                     (*digest, archive.entries().expect("an archive").count())
@@ -241,27 +241,27 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
                 InputKind::Data | InputKind::Program | InputKind::File(_) => (*digest, 0),
             }
         });
-        let all: BTreeMap<Digest, usize> = entries.collect();
-        let new = all.keys().filter(|digest| !before.contains(digest)).count();
-        (all, new)
+        let uploads: BTreeMap<Digest, usize> = entries.collect();
+        let new_count = uploads.keys().filter(|digest| !known_digests.contains(digest)).count();
+        (uploads, new_count)
     };
-    let known = |all: &BTreeMap<Digest, usize>| all.keys().copied().collect();
-    let (all, _) = send(&BTreeSet::new());
+    let digests_of = |uploads: &BTreeMap<Digest, usize>| uploads.keys().copied().collect();
+    let (uploads, _) = send(&BTreeSet::new());
     // The two extra entries are the directories.
     assert_eq!(
-        all.values().sum::<usize>(),
+        uploads.values().sum::<usize>(),
         FILES + 2,
         "each small file once"
     );
-    assert!((8..40).contains(&all.len()), "{} archives", all.len());
-    assert_eq!(send(&known(&all)).1, 0, "the same files, the same contents");
+    assert!((8..40).contains(&uploads.len()), "{} archives", uploads.len());
+    assert_eq!(send(&digests_of(&uploads)).1, 0, "the same files, the same contents");
     fs::write(file(700), "changed").expect("a file");
-    let (all, new) = send(&known(&all));
-    assert_eq!(new, 1, "one file has changed");
+    let (uploads, new_count) = send(&digests_of(&uploads));
+    assert_eq!(new_count, 1, "one file has changed");
     fs::remove_file(file(300)).expect("a file");
-    let (_, new) = send(&known(&all));
+    let (_, new_count) = send(&digests_of(&uploads));
     assert!(
-        new <= 2,
+        new_count <= 2,
         "a file that is gone changes its archive, and the time of its directory"
     );
 }
@@ -293,12 +293,12 @@ fn pieces_and_urls_become_input_files() {
         assert_eq!(inputs(task), [("part", false)]);
         assert_eq!(task.inputs[0].file.digest, digest(text));
     }
-    for (wrong, why) in [
+    for (invalid, expected_message) in [
         ("@/data:{}-10", "ends before byte 10"),
         ("@/data:{}", "FIRST-LAST"),
     ] {
-        let error: EnsembleError = line(wrong).expect_err("no such piece");
-        assert!(error.to_string().contains(why), "{error}");
+        let error: EnsembleError = line(invalid).expect_err("no such piece");
+        assert!(error.to_string().contains(expected_message), "{error}");
     }
 }
 
@@ -345,10 +345,10 @@ fn files_named_by_a_script_or_option_are_uploaded_once() {
     for file in ["ref.txt", "a.txt", "b c.txt"] {
         fs::write(dir.path().join(file), file).expect("a file");
     }
-    // Paths are relative to the package.
-    let here = std::env::current_dir().expect("a directory");
-    let up = "../".repeat(here.components().count() - 1);
-    let path = |name: &str| format!("{up}{}/{name}", dir.path().display()).replace("//", "/");
+    // Build paths relative to the test's working directory, the package root.
+    let current_dir = std::env::current_dir().expect("a directory");
+    let path_to_root = "../".repeat(current_dir.components().count() - 1);
+    let path = |name: &str| format!("{path_to_root}{}/{name}", dir.path().display()).replace("//", "/");
     let [reference, a, spaced] = ["ref.txt", "a.txt", "b c.txt"].map(path);
     let script = format!("cat {reference} {{}} '{spaced}' > out");
     let option = format!("--config={a}");
@@ -365,9 +365,9 @@ fn files_named_by_a_script_or_option_are_uploaded_once() {
     };
     assert_eq!(names(&template.inputs), [a, spaced, reference]);
     let prepared = ensemble.tasks(&mut input_files, 0..2).expect("two tasks");
-    // The command names an argument from another directory by its base name.
-    let own = prepared.value.iter().map(|task| names(&task.inputs));
-    assert_eq!(Vec::from_iter(own), [vec!["ref.txt"], vec![]]);
+    // An argument from another directory is also uploaded under its base name.
+    let per_task_inputs = prepared.value.iter().map(|task| names(&task.inputs));
+    assert_eq!(Vec::from_iter(per_task_inputs), [vec!["ref.txt"], vec![]]);
 }
 
 #[test]

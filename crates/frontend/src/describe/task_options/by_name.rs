@@ -1,4 +1,4 @@
-//! Sets an option of tasks by its name, as the libraries do.
+//! Sets task options by name, for the client libraries.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,17 +17,17 @@ use crate::describe::arguments::Shell;
 /// The value of an option, as a library client gives it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OptionValue {
-    /// A text, which means what it means on the command line.
+    /// A string in command-line syntax.
     Text(String),
     /// A number. Sizes are bytes, and times are seconds.
     Number(f64),
-    /// Turns an option without a value on or off.
+    /// A boolean switch.
     Flag(bool),
     /// A name and its value: a variable, or the name of an input and its source.
     Named(String, String),
 }
 
-/// The reason why a value is refused.
+/// Why a value was rejected. Converted to an `InvalidOption` together with the option's name.
 enum Refusal {
     Unknown,
     Type(&'static str),
@@ -35,17 +35,17 @@ enum Refusal {
 }
 
 impl TaskOptions {
-    /// Sets the option that `muster submit` has under `name`, with dashes or underscores. An option
-    /// that may be repeated there gets one more value.
+    /// Sets the `muster submit` option called `name`, which may use dashes or underscores. For a
+    /// repeatable option, appends the value.
     ///
     /// # Errors
     /// Fails if there is no such option, or the value is invalid.
     pub fn set(&mut self, name: &str, value: &OptionValue) -> Result<(), InvalidOption> {
-        let refused = |refusal| {
+        let to_error = |error| {
             let name = name.to_owned();
-            match refusal {
+            match error {
                 Refusal::Unknown => InvalidOption::Unknown(name),
-                Refusal::Type(wanted) => InvalidOption::Type { name, wanted },
+                Refusal::Type(expected_type) => InvalidOption::Type { name, wanted: expected_type },
                 Refusal::Value(reason) => {
                     let value = value.to_string();
                     InvalidOption::Value {
@@ -57,7 +57,7 @@ impl TaskOptions {
             }
         };
         self.set_field(&name.replace('-', "_"), value)
-            .map_err(refused)
+            .map_err(to_error)
     }
 
     fn set_field(&mut self, name: &str, value: &OptionValue) -> Result<(), Refusal> {
@@ -122,19 +122,19 @@ impl OptionValue {
     }
 
     fn flag(&self) -> Result<bool, Refusal> {
-        let OptionValue::Flag(is_given) = self else {
+        let OptionValue::Flag(is_set) = self else {
             return Err(Refusal::Type("a switch, without a value"));
         };
-        Ok(*is_given)
+        Ok(*is_set)
     }
 
-    /// Returns a text as it is, and a number in digits followed by `unit`.
-    fn with_unit(&self, unit: &str, wanted: &'static str) -> Result<String, Refusal> {
+    /// Converts the value to command-line syntax, appending `unit` to a number.
+    fn with_unit(&self, unit: &str, expected_type: &'static str) -> Result<String, Refusal> {
         match self {
             OptionValue::Text(text) => Ok(text.clone()),
             // Adding zero removes the sign of a negative zero.
             OptionValue::Number(number) => Ok(format!("{}{unit}", number + 0.0)),
-            OptionValue::Flag(_) | OptionValue::Named(..) => Err(Refusal::Type(wanted)),
+            OptionValue::Flag(_) | OptionValue::Named(..) => Err(Refusal::Type(expected_type)),
         }
     }
 
@@ -152,7 +152,7 @@ impl OptionValue {
     }
 
     fn cores_milli(&self) -> Result<u32, Refusal> {
-        // Programs may give 0 for a task that occupies no core.
+        // Unlike the command line, libraries may pass 0 for a task that occupies no core.
         if matches!(self, OptionValue::Number(cores) if (0.0..0.001).contains(cores)) {
             return Ok(0);
         }
@@ -181,8 +181,8 @@ impl OptionValue {
     }
 
     fn name_and_place(&self) -> Result<String, Refusal> {
-        if let OptionValue::Named(name, place) = self {
-            return Ok(format!("{name}={place}"));
+        if let OptionValue::Named(name, destination) = self {
+            return Ok(format!("{name}={destination}"));
         }
         self.text()
     }
@@ -223,12 +223,12 @@ impl OptionValue {
 impl fmt::Display for OptionValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // The value of a variable may be a secret.
+            // Show only the name of a `Named` value, because a variable's value may be a secret.
             OptionValue::Text(text) | OptionValue::Named(text, _) => {
                 write!(f, "{:?}", os_text::display(text))
             }
             OptionValue::Number(number) => write!(f, "{number}"),
-            OptionValue::Flag(is_given) => write!(f, "{is_given}"),
+            OptionValue::Flag(is_set) => write!(f, "{is_set}"),
         }
     }
 }

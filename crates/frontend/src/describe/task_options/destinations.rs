@@ -1,4 +1,5 @@
-//! The values of `--output-to`.
+//! Parses `--output-to`, which writes a task's output to a site's storage instead of downloading
+//! it.
 
 use muster_proto::os_text;
 use muster_proto::task::{DataPlace, OutputFile, OutputLocation, ReturnWhen, SiteDestination};
@@ -14,10 +15,10 @@ use crate::describe::sandbox_path::is_pattern;
 pub fn split_output_to(text: &str) -> Result<(String, String), String> {
     let splits = text
         .match_indices('=')
-        .map(|(at, _)| (&text[..at], &text[at + 1..]));
-    let mut splits = splits.filter(|(name, place)| {
+        .map(|(offset, _)| (&text[..offset], &text[offset + 1..]));
+    let mut splits = splits.filter(|(name, destination)| {
         !name.is_empty()
-            && place
+            && destination
                 .split_once(':')
                 .is_some_and(|(site, _)| !site.contains('='))
     });
@@ -25,39 +26,39 @@ pub fn split_output_to(text: &str) -> Result<(String, String), String> {
         Some((name, _)) if is_pattern(name) => {
             Err("name a file or a directory, not a pattern".to_owned())
         }
-        Some((name, place)) => Ok((name.to_owned(), place.to_owned())),
+        Some((name, destination)) => Ok((name.to_owned(), destination.to_owned())),
         None => Err(FORM.to_owned()),
     }
 }
 
-/// Returns the destinations of a task that has these `outputs`. A place that ends in a slash gets
-/// the last part of the name, as under `cp`.
+/// Parses `(name, destination)` pairs, and checks them against the task's `outputs`. As with `cp`,
+/// a destination that ends in a slash gets the output's file name appended.
 pub(crate) fn parse_destinations(
     texts: impl Iterator<Item = (String, String)>,
     outputs: &[OutputFile],
 ) -> Result<Vec<SiteDestination>, InvalidOption> {
     let mut destinations: Vec<SiteDestination> = Vec::new();
-    for (name, mut place) in texts {
-        let value = format!("{name}={place}");
+    for (name, mut destination) in texts {
+        let value = format!("{name}={destination}");
         let invalid = |reason: &str| InvalidOption::Value {
             name: "output_to".to_owned(),
             value: value.clone(),
             reason: reason.to_owned(),
         };
         let name = parse_name(&name).map_err(|error| invalid(&error.to_string()))?;
-        if place.ends_with('/') {
-            let last = os_text::decode(name.parts().last().unwrap_or_default());
-            place += &*os_text::encode_except(&last, char::is_control);
+        if destination.ends_with('/') {
+            let file_name = os_text::decode(name.parts().last().unwrap_or_default());
+            destination += &*os_text::encode_except(&file_name, char::is_control);
         }
-        let parts = Vec::from_iter(place.split('/').filter(|part| !matches!(*part, "" | ".")));
-        let place = DataPlace::parse(&parts.join("/")).ok_or_else(|| invalid(FORM))?;
-        let is_returned = |output: &&OutputFile| {
+        let parts = Vec::from_iter(destination.split('/').filter(|part| !matches!(*part, "" | ".")));
+        let destination = DataPlace::parse(&parts.join("/")).ok_or_else(|| invalid(FORM))?;
+        let is_downloaded = |output: &&OutputFile| {
             output.location == OutputLocation::Master
                 && matches!(output.when, ReturnWhen::Always | ReturnWhen::Success)
         };
         if let Some(other) = outputs
             .iter()
-            .filter(is_returned)
+            .filter(is_downloaded)
             .find(|output| output.overlaps(&name))
         {
             return Err(invalid(&format!(
@@ -65,12 +66,12 @@ pub(crate) fn parse_destinations(
                 other.name
             )));
         }
-        if destinations.iter().any(|other| other.place == place) {
+        if destinations.iter().any(|other| other.place == destination) {
             return Err(invalid(
                 "another output of the task has the same destination",
             ));
         }
-        destinations.push(SiteDestination { name, place });
+        destinations.push(SiteDestination { name, place: destination });
     }
     Ok(destinations)
 }

@@ -4,50 +4,50 @@ use std::env;
 
 use muster_proto::os_text;
 
-/// The variables that are passed on without being named.
+/// Which variables tasks inherit without an explicit `--env`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PassedVariables {
     None,
     /// All variables except the ones that describe a process's location and resources, because a
     /// task gets its own values for them.
     AllButOwn,
-    /// All: the task runs as if it were started here.
+    /// All variables, as if the task were started from this shell.
     All,
 }
 
 /// Returns the variables that are passed on by default, followed by the variables that `options`
 /// name (`NAME=VALUE`, `NAME`, `PREFIX*`). Later entries override earlier entries.
 pub fn select_variables(options: &[String], passed: PassedVariables) -> Vec<(String, String)> {
-    let here = env::vars_os().map(|(name, value)| {
+    let environment = env::vars_os().map(|(name, value)| {
         let text = |text: &std::ffi::OsStr| os_text::encode(text.as_encoded_bytes()).into_owned();
         (text(&name), text(&value))
     });
-    select(options, passed, &here.collect::<Vec<_>>())
+    select(options, passed, &environment.collect::<Vec<_>>())
 }
 
 fn select(
     options: &[String],
     passed: PassedVariables,
-    here: &[(String, String)],
+    environment: &[(String, String)],
 ) -> Vec<(String, String)> {
     let is_passed = |name: &str| match passed {
         PassedVariables::None => false,
         PassedVariables::AllButOwn => !is_own(name),
         PassedVariables::All => true,
     };
-    let mut selected: Vec<(String, String)> = here
+    let mut selected: Vec<(String, String)> = environment
         .iter()
         .filter(|(name, _)| is_passed(name))
         .cloned()
         .collect();
     let mut set = |name: &str, value: &str| {
-        selected.retain(|(known, _)| known != name);
+        selected.retain(|(existing, _)| existing != name);
         selected.push((name.to_owned(), value.to_owned()));
     };
     for option in options {
         match option.split_once('=') {
             Some((name, value)) => set(name, value),
-            None => here
+            None => environment
                 .iter()
                 .filter(|(name, _)| matches(option, name))
                 .for_each(|(name, value)| set(name, value)),
@@ -56,7 +56,7 @@ fn select(
     selected
 }
 
-/// Returns whether a variable describes the process that has it.
+/// Returns whether a variable describes this process's location or resources.
 fn is_own(name: &str) -> bool {
     const OWN: [&str; 12] = [
         "PWD",
@@ -75,7 +75,7 @@ fn is_own(name: &str) -> bool {
     const OWN_ENDS: [&str; 3] = ["_NUM_THREADS", "_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
     OWN.contains(&name)
         || name.starts_with("MUSTER_")
-        || OWN_ENDS.iter().any(|end| name.ends_with(end))
+        || OWN_ENDS.iter().any(|suffix| name.ends_with(suffix))
 }
 
 /// Returns whether `name` matches a pattern in which `*` stands for any characters.
@@ -90,7 +90,7 @@ fn matches(pattern: &str, name: &str) -> bool {
     };
     for part in parts {
         match rest.find(part) {
-            Some(at) => rest = &rest[at + part.len()..],
+            Some(offset) => rest = &rest[offset + part.len()..],
             None => return false,
         }
     }
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn variables_are_given_named_or_matched() {
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-        let here = [
+        let environment = [
             pair("PYTHONPATH", "lib"),
             pair("PYTHONHASHSEED", "0"),
             pair("TMPDIR", "/scratch"),
@@ -114,7 +114,7 @@ mod tests {
         ];
         let names = |options: &[&str], passed| {
             let options: Vec<String> = options.iter().map(|text| (*text).to_owned()).collect();
-            let selected = select(&options, passed, &here);
+            let selected = select(&options, passed, &environment);
             selected
                 .iter()
                 .map(|(name, value)| format!("{name}={value}"))

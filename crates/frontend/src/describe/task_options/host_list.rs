@@ -1,4 +1,4 @@
-//! Lists of hosts as Slurm writes them, and the names that `exclude` takes.
+//! Parses Slurm-style host lists such as `n[01-03,7],login`, and validates `--exclude`.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use muster_proto::limits::{EXCLUDED_BYTES_MAX, EXCLUDED_MAX, HOST_BYTES_MAX};
 
 use super::InvalidOption;
 
-/// The hosts, workers and sites that one `exclude` names.
+/// The hosts, workers and sites in one `--exclude` value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExcludedNames(pub Vec<String>);
 
@@ -15,11 +15,11 @@ impl ExcludedNames {
     /// Parses a name, or a list such as `n[01-03,7],login`.
     ///
     /// # Errors
-    /// Fails if the list is empty or malformed, or no host can have one of its names.
+    /// Fails if the list is empty or malformed, or contains an invalid host name.
     pub fn parse(text: &str) -> Result<ExcludedNames, String> {
         let names = expand_hosts(text)?;
-        let is_letter = |character: char| character.is_alphanumeric() || "._-".contains(character);
-        let is_name = |name: &String| name.len() <= HOST_BYTES_MAX && name.chars().all(is_letter);
+        let is_name_character = |character: char| character.is_alphanumeric() || "._-".contains(character);
+        let is_name = |name: &String| name.len() <= HOST_BYTES_MAX && name.chars().all(is_name_character);
         if names.is_empty() || !names.iter().all(is_name) {
             return Err(
                 "expected the name of a host or site, or a list such as node[01-04],login2"
@@ -30,7 +30,7 @@ impl ExcludedNames {
     }
 }
 
-/// Refuses more excluded names than a task may have.
+/// Checks the excluded names against the per-task limits.
 ///
 /// # Errors
 /// Fails if there are too many names, or their total length is too great.
@@ -76,15 +76,15 @@ pub fn describe_unknown(excluded: &[String], known: &BTreeSet<String>) -> Option
     ))
 }
 
-/// Returns the names of a list such as `n[01-03,7],login`.
+/// Expands a host list such as `n[01-03,7],login`.
 ///
 /// # Errors
 /// Fails if a range is malformed, or the list has too many hosts.
 pub fn expand_hosts(list: &str) -> Result<Vec<String>, String> {
-    let (mut hosts, mut begun, mut rest) = (Vec::new(), vec![String::new()], list);
+    let (mut hosts, mut partial_names, mut rest) = (Vec::new(), vec![String::new()], list);
     while !rest.is_empty() {
         let (text, after) = rest.split_at(rest.find([',', '[']).unwrap_or(rest.len()));
-        begun.iter_mut().for_each(|name| name.push_str(text));
+        partial_names.iter_mut().for_each(|name| name.push_str(text));
         rest = after.get(1..).unwrap_or_default();
         if after.starts_with('[') {
             let ranges;
@@ -92,34 +92,35 @@ pub fn expand_hosts(list: &str) -> Result<Vec<String>, String> {
                 .split_once(']')
                 .ok_or("the host list lacks a closing ]")?;
             let numbers = expand_numbers(ranges)?;
-            if hosts.len() + begun.len() * numbers.len() > HOSTS_MAX {
+            if hosts.len() + partial_names.len() * numbers.len() > HOSTS_MAX {
                 return Err(format!("a host list can have at most {HOSTS_MAX} hosts"));
             }
-            begun = begun
+            partial_names = partial_names
                 .iter()
                 .flat_map(|name| numbers.iter().map(move |number| format!("{name}{number}")))
                 .collect();
         } else {
-            hosts.append(&mut begun);
-            begun.push(String::new());
+            hosts.append(&mut partial_names);
+            partial_names.push(String::new());
         }
     }
-    hosts.append(&mut begun);
+    hosts.append(&mut partial_names);
     hosts.retain(|name| !name.is_empty());
     Ok(hosts)
 }
 
-/// Returns the numbers of ranges with their leading zeros, up to one more than a list may have.
+/// Expands ranges such as `01-03,7`, keeping leading zeros. Stops at `HOSTS_MAX + 1` numbers, so
+/// that the caller can detect an oversized list.
 fn expand_numbers(ranges: &str) -> Result<Vec<String>, String> {
     let mut numbers = Vec::new();
     for range in ranges.split(',') {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let ends = first.parse::<u64>().ok().zip(last.parse().ok());
-        let (low, high) = ends
+        let bounds = first.parse::<u64>().ok().zip(last.parse().ok());
+        let (low, high) = bounds
             .filter(|(low, high)| low <= high)
             .ok_or_else(|| format!("[{range}] is not a range of numbers such as [01-04]"))?;
-        let all = (low..=high).take(HOSTS_MAX + 1 - numbers.len());
-        numbers.extend(all.map(|number| format!("{number:0width$}", width = first.len().min(20))));
+        let values = (low..=high).take(HOSTS_MAX + 1 - numbers.len());
+        numbers.extend(values.map(|number| format!("{number:0width$}", width = first.len().min(20))));
     }
     Ok(numbers)
 }

@@ -7,7 +7,7 @@ use super::host_list::check_excluded;
 use super::values::check_counted;
 use super::{OptionValue, TaskOptions};
 
-/// Returns the request, without its tasks, that sets these options.
+/// Builds an update request from named settings. The caller fills in the tasks.
 ///
 /// The value `none` removes a limit or empties a list.
 ///

@@ -8,7 +8,7 @@ use muster_proto::peer::is_name;
 use muster_proto::task::Algorithm;
 use muster_proto::text::quantity::{self, BYTES_MAX, InvalidValue, SPAN_MAX};
 
-/// The multiple of `speculate` without a value.
+/// The default for `--speculate`, as a multiple of the mean run time.
 pub const SPECULATE_DEFAULT: &str = "2";
 
 const JOBS_MAX: u32 = 1_000_000;
@@ -29,7 +29,7 @@ pub fn parse_time(text: &str) -> Result<Span, String> {
     }
 }
 
-/// Parses a time that may be zero.
+/// Parses a duration that may be zero.
 pub fn parse_grace(text: &str) -> Result<Span, String> {
     if quantity::parse_span(text) == Err(InvalidValue::ZeroTime) {
         return Ok(Span::ZERO);
@@ -37,9 +37,10 @@ pub fn parse_grace(text: &str) -> Result<Span, String> {
     parse_time(text)
 }
 
-/// Parses a number of tasks at once: `8`, or `50%` of this host's cores; 0 and 100% are all.
+/// Parses `--jobs`: a count such as `8`, or a share of this host's cores such as `50%`. Zero means
+/// all cores.
 pub fn parse_jobs(text: &str) -> Result<u32, String> {
-    let wrong =
+    let syntax_error =
         || format!("expected a number up to {JOBS_MAX}, or a percentage of the cores such as 50%");
     let cores = muster_node::host::cores();
     let jobs = match text.strip_suffix('%') {
@@ -50,7 +51,7 @@ pub fn parse_jobs(text: &str) -> Result<u32, String> {
         }
         None => text.parse().ok(),
     };
-    match jobs.filter(|jobs| *jobs <= JOBS_MAX).ok_or_else(wrong)? {
+    match jobs.filter(|jobs| *jobs <= JOBS_MAX).ok_or_else(syntax_error)? {
         0 => Ok(cores),
         jobs => Ok(jobs),
     }
@@ -81,15 +82,15 @@ pub struct GpuAmount {
 pub fn parse_gpus(text: &str) -> Result<GpuAmount, String> {
     match text.trim().parse::<f64>() {
         Ok(share) if (0.001..=0.999).contains(&share) => {
-            // Rounded down, so that three thirds fit one device.
+            // Round down, so that three tasks with a third each fit on one device.
             Ok(GpuAmount {
                 devices: 1,
                 share_milli: (share * 1e3 + 1e-6) as u32,
             })
         }
-        Ok(whole) if whole.fract() == 0.0 && (0.0..=f64::from(u32::MAX)).contains(&whole) => {
+        Ok(count) if count.fract() == 0.0 && (0.0..=f64::from(u32::MAX)).contains(&count) => {
             Ok(GpuAmount {
-                devices: whole as u32,
+                devices: count as u32,
                 share_milli: 0,
             })
         }
@@ -99,7 +100,7 @@ pub fn parse_gpus(text: &str) -> Result<GpuAmount, String> {
     }
 }
 
-/// Parses `NAME=N`, the amount of a counted resource. `NAME` alone is one.
+/// Parses `NAME=N`, an amount of a named resource such as a licence. `N` defaults to 1.
 pub fn parse_resource(text: &str) -> Result<(String, u32), String> {
     let (name, amount) = text.split_once('=').unwrap_or((text, "1"));
     if ["cores", "cpus", "gpu", "gpus", "memory", "mem", "disk"].contains(&name) {
@@ -111,7 +112,7 @@ pub fn parse_resource(text: &str) -> Result<(String, u32), String> {
     Ok((parse_name(name)?, amount))
 }
 
-/// Refuses more counted resources than one task, worker or project may have.
+/// Checks the limit on the number of named resources per task, worker or project.
 pub fn check_counted(counted: &Counted) -> Result<(), String> {
     counted
         .is_within()
@@ -119,17 +120,18 @@ pub fn check_counted(counted: &Counted) -> Result<(), String> {
         .ok_or_else(|| format!("the limit is {COUNTED_MAX} resource names"))
 }
 
-/// Parses the name of a mode of allocation.
+/// Parses an allocation mode.
 pub fn parse_allocation(text: &str) -> Result<AllocationMode, String> {
     parse_choice(text, &AllocationMode::ALL)
 }
 
-/// Parses the name of an algorithm that chooses workers.
+/// Parses a worker selection algorithm.
 pub fn parse_algorithm(text: &str) -> Result<Algorithm, String> {
     parse_choice(text, &Algorithm::ALL)
 }
 
-/// Parses a multiple into percent. A value below 1 would make most attempts stragglers.
+/// Parses a multiple of the mean run time into a percentage. Rejects values below 1, which would
+/// make most attempts count as stragglers.
 pub fn parse_multiple(text: &str) -> Result<u32, String> {
     let multiple = text.parse::<f64>().ok();
     multiple
@@ -144,8 +146,8 @@ pub fn parse_named_url(text: &str) -> Result<(String, String), String> {
         .split_once("://")
         .and_then(|(start, _)| start.rfind('='));
     let equals = before_scheme.or_else(|| text.find('='));
-    let equals = equals.filter(|at| *at > 0);
-    let pair = equals.map(|at| (text[..at].to_owned(), text[at + 1..].to_owned()));
+    let equals = equals.filter(|offset| *offset > 0);
+    let pair = equals.map(|offset| (text[..offset].to_owned(), text[offset + 1..].to_owned()));
     pair.ok_or_else(|| "expected a name and = at the beginning".to_owned())
 }
 

@@ -9,7 +9,8 @@ use tokio::sync::watch;
 use super::child_process::{ChildProcess, ProcessSpec};
 use super::{EmbeddedError, create_private_dir, loopback_address};
 
-/// The replicas of a catalog on loopback. The rules of [`super::EmbeddedFederation`] apply.
+/// Catalog replicas that listen on loopback. Has the same runtime requirements and drop behaviour
+/// as [`super::EmbeddedFederation`].
 #[derive(Debug)]
 pub struct EmbeddedCatalog {
     /// The addresses of the replicas.
@@ -49,8 +50,8 @@ impl EmbeddedCatalog {
                 ChildProcess::start(ProcessSpec::new(dir, &name, args).with_listener())?;
             let address = loopback_address(child.port().await?);
             replicas.addresses.push(address.to_string());
-            let supervised = child.supervise(stop_receiver.clone());
-            replicas.supervisors.spawn("embedded replica", supervised);
+            let supervisor = child.supervise(stop_receiver.clone());
+            replicas.supervisors.spawn("embedded replica", supervisor);
         }
         Ok(replicas)
     }

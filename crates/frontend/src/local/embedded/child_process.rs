@@ -18,13 +18,13 @@ use tokio::time::{sleep, timeout};
 
 use super::EmbeddedError;
 
-/// The command and environment with which a child process is started each time.
+/// Everything needed to start or restart a child process.
 #[derive(Debug)]
 pub(super) struct ProcessSpec {
     name: String,
     args: Vec<String>,
     dir: PathBuf,
-    /// The key directory of the child's authority.
+    /// The directory with the federation's keys.
     keys: PathBuf,
     /// The listening port; 0 until the child has chosen one, and `None` if it does not listen.
     port: Option<u16>,
@@ -33,7 +33,7 @@ pub(super) struct ProcessSpec {
 }
 
 impl ProcessSpec {
-    /// A child called `name` with its files in `dir`, started with `args`.
+    /// Describes a child called `name` that is started with `args` and keeps its files in `dir`.
     pub(super) fn new(dir: &Path, name: &str, args: Vec<String>) -> ProcessSpec {
         ProcessSpec {
             name: name.to_owned(),
@@ -45,7 +45,7 @@ impl ProcessSpec {
         }
     }
 
-    /// Uses the authority in `keys` instead of the one in its directory.
+    /// Uses the key directory `keys` instead of `dir/keys`.
     pub(super) fn with_keys(mut self, keys: &Path) -> ProcessSpec {
         self.keys = keys.to_owned();
         self
@@ -87,11 +87,12 @@ impl ProcessSpec {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // Ctrl-C at the terminal goes to the parent only, which stops the children.
+            // Use a separate process group, so that Ctrl-C reaches only the parent, which then
+            // stops the children.
             .process_group(0);
         if let Some(port) = self.port {
             let port_file = self.port_file();
-            // A killed child leaves its port file behind.
+            // Remove any stale port file that a killed child left behind.
             match fs::remove_file(&port_file) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 Ok(()) | Err(_) => {}
@@ -142,7 +143,8 @@ impl ChildProcess {
         })
     }
 
-    /// Returns a signal that kills the child, as a crash would. The child is restarted like any that ends.
+    /// Returns a signal that kills the child to simulate a crash. The child is then restarted as
+    /// usual.
     pub(super) fn kill_signal(&self) -> Arc<Notify> {
         Arc::clone(&self.kill_signal)
     }
@@ -158,10 +160,10 @@ impl ChildProcess {
                 self.spec.port = Some(port);
                 return Ok(port);
             }
-            let has_ended = timeout(PORT_FILE_POLL, self.process.wait_for_exit())
+            let has_exited = timeout(PORT_FILE_POLL, self.process.wait_for_exit())
                 .await
                 .is_ok();
-            if has_ended || clock.now() > deadline {
+            if has_exited || clock.now() > deadline {
                 return Err(self.spec.not_ready());
             }
         }
@@ -196,8 +198,8 @@ impl ChildProcess {
                 }
                 delay = (delay * 2).min(RESTART_DELAY_MAX);
                 match spec.spawn() {
-                    Ok(again) => {
-                        process = again;
+                    Ok(restarted) => {
+                        process = restarted;
                         break;
                     }
                     Err(error) => {
@@ -211,20 +213,20 @@ impl ChildProcess {
 
 /// Waits until `stop` is true or its sender is gone.
 async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
-    let _asked = stop.wait_for(|stop| *stop).await.is_ok();
+    let _result = stop.wait_for(|stop| *stop).await.is_ok();
 }
 
 /// A child process that is killed on drop.
 #[derive(Debug)]
 struct Process {
     child: std::process::Child,
-    /// Delivers SIGCHLD: some child has ended.
+    /// Receives SIGCHLD whenever any child process exits.
     sigchld: SignalStream,
 }
 
 impl Process {
     fn start(command: &mut Command) -> io::Result<Process> {
-        // The signal is registered first, so that none is missed.
+        // Register for the signal before spawning, so that an early exit is not missed.
         let sigchld = signal(SignalKind::child())?;
         let child = command.spawn()?;
         Ok(Process { child, sigchld })
@@ -232,7 +234,7 @@ impl Process {
 
     /// Waits until the process has ended. Cancel safe.
     async fn wait_for_exit(&mut self) {
-        // An error means that the process has been waited for.
+        // Stop on an error too, which means that the process has already been reaped.
         while let Ok(None) = self.child.try_wait() {
             self.sigchld.recv().await;
         }
@@ -240,14 +242,14 @@ impl Process {
 
     /// Kills the process and waits for it.
     fn kill(&mut self) {
-        // Both fail only if the process has been waited for.
+        // Ignore errors: both calls fail only if the process has already been reaped.
         let _killed = self.child.kill();
         let _status = self.child.wait();
     }
 
     async fn terminate(mut self) {
-        // This fails only if the process has ended.
-        let _asked = kill_process(Pid::from_child(&self.child), Signal::TERM);
+        // Ignore errors: this fails only if the process has already exited.
+        let _result = kill_process(Pid::from_child(&self.child), Signal::TERM);
         if timeout(STOP_TIMEOUT, self.wait_for_exit()).await.is_err() {
             tracing::warn!(
                 pid = self.child.id(),
@@ -273,16 +275,17 @@ fn read_log_end(log: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
 }
 
-/// Time for a child to start. It takes milliseconds, on a loaded machine some seconds.
+/// How long a child may take to start. It normally takes milliseconds, or seconds on a loaded
+/// machine.
 const START_TIMEOUT: Span = Span::secs(20);
 /// The polling interval for the port file. A start takes a few intervals.
 const PORT_FILE_POLL: Duration = Duration::from_millis(2);
-/// Time for a child to exit before it is killed.
+/// How long a child may take to exit before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time before an ended child is restarted.
+/// Initial delay before restarting a child.
 pub(super) const RESTART_DELAY_MIN: Duration = Duration::from_millis(50);
-/// Longest time before a child that keeps ending is restarted.
+/// Maximum delay before restarting a child that keeps exiting.
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(5);
-/// A child that runs longer than this has started successfully.
+/// The uptime after which the restart delay is reset.
 const STABLE_AFTER: Span = Span::secs(10);
 const LOG_END_BYTES: u64 = 2_000;

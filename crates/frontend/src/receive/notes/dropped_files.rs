@@ -7,41 +7,43 @@ use muster_proto::outcome::{DropReason, RunResult};
 
 use super::{Occurrences, Syntax};
 
-/// The files that are gone with their sandboxes.
+/// The undeclared files that were discarded with the tasks' temporary directories.
 #[derive(Debug, Default)]
 pub(super) struct DroppedFiles {
     files: Occurrences,
-    /// The components of a pattern for each depth and extension.
+    /// The directory components of each suggested pattern, keyed by depth and file name pattern.
     patterns: BTreeMap<(usize, String), Vec<String>>,
-    /// Whether two tasks have written a file of one name.
+    /// Whether several tasks write a file with the same name.
     has_same_name: bool,
     /// Whether a later task has written a kind of file that the first warning did not cover.
     has_other_kinds: bool,
 }
 
-/// Returns the warning for the first task whose files were discarded. `is_whole` says that it had
-/// the output `.`, so that these files are excluded ones. The task's `arguments` show which parts
-/// of the paths will differ for the other tasks.
+/// Returns the warning for the first task whose files were discarded.
+///
+/// `returns_whole_directory` is set if the task had `--output .`, in which case the files were discarded because
+/// they are excluded. The task's `arguments` show which parts of the paths will differ for other
+/// tasks.
 pub fn warn_of_discarded(
-    ran: &RunResult,
+    run_result: &RunResult,
     syntax: Syntax,
-    is_whole: bool,
+    returns_whole_directory: bool,
     arguments: &[String],
 ) -> Option<String> {
     let names = Vec::from_iter(
-        ran.dropped_names(DropReason::Unnamed)
+        run_result.dropped_names(DropReason::Unnamed)
             .map(|name| name.as_str().to_owned()),
     );
-    let top = names.first()?.split('/').next()?.to_owned();
+    let top_level_name = names.first()?.split('/').next()?.to_owned();
     let remedy = match syntax {
-        _ if is_whole => format!(
+        _ if returns_whole_directory => format!(
             "Their paths are excluded; to keep them, name them, as in {}",
-            syntax.option("output", &[top])
+            syntax.option("output", &[top_level_name])
         ),
         Syntax::Python => r#"To keep all files, use in_place=True or output=".""#.to_owned(),
         Syntax::CommandLine => {
             let mut dropped = DroppedFiles::default();
-            dropped.add(ran);
+            dropped.add(run_result);
             dropped.generalize(arguments);
             format!(
                 "To keep all files, use --in-place or --output .\n   To keep only these, {}",
@@ -56,23 +58,24 @@ pub fn warn_of_discarded(
 }
 
 impl DroppedFiles {
-    pub(super) fn add(&mut self, ran: &RunResult) {
-        let unnamed = ran.dropped_names(DropReason::Unnamed);
-        let names: Vec<String> = unnamed.map(|name| name.as_str().to_owned()).collect();
+    pub(super) fn add(&mut self, run_result: &RunResult) {
+        let undeclared = run_result.dropped_names(DropReason::Unnamed);
+        let names: Vec<String> = undeclared.map(|name| name.as_str().to_owned()).collect();
         if names.is_empty() {
             return;
         }
-        let kinds = self.patterns.len();
+        let patterns_before = self.patterns.len();
         names.iter().for_each(|name| self.widen_patterns(name));
-        self.has_other_kinds |= self.files.tasks > 0 && self.patterns.len() > kinds;
+        self.has_other_kinds |= self.files.tasks > 0 && self.patterns.len() > patterns_before;
         self.has_same_name |= names.iter().any(|name| self.files.names.contains(name));
         self.files.add(names);
     }
 
-    /// Makes the patterns of one task fit the tasks with other arguments.
+    /// Replaces directory names that probably depend on the task's arguments with `*`, so that the
+    /// patterns match other tasks too.
     fn generalize(&mut self, arguments: &[String]) {
         let is_separator = |letter: char| !letter.is_alphanumeric();
-        let given = Vec::from_iter(
+        let argument_tokens = Vec::from_iter(
             arguments
                 .iter()
                 .flat_map(|argument| argument.split(is_separator)),
@@ -81,7 +84,7 @@ impl DroppedFiles {
             name.contains(char::is_numeric)
                 || name
                     .split(is_separator)
-                    .any(|word| !word.is_empty() && given.contains(&word))
+                    .any(|word| !word.is_empty() && argument_tokens.contains(&word))
         };
         self.has_same_name =
             !arguments.is_empty() && !self.files.names.iter().any(|name| varies(name));
@@ -102,31 +105,32 @@ impl DroppedFiles {
         };
         let (directory, base) = name.rsplit_once('/').unwrap_or(("", name));
         let extension = base.rsplit_once('.').map(|(_, extension)| extension);
-        // An extension with a number differs from task to task.
+        // Ignore numeric extensions, which tend to differ from task to task.
         let extension = extension
             .filter(|extension| is_plain(extension) && extension.starts_with(char::is_alphabetic));
-        let last = extension.map_or("*".to_owned(), |extension| format!("*.{extension}"));
+        let file_pattern = extension.map_or("*".to_owned(), |extension| format!("*.{extension}"));
         let directories = directory.split('/').filter(|part| !part.is_empty());
         let mut parts: Vec<String> = directories
             .map(|part| if is_plain(part) { part } else { "*" }.to_owned())
             .collect();
-        let mut key = (parts.len(), last);
+        let mut key = (parts.len(), file_pattern);
         if self.patterns.len() >= PATTERNS_MAX && !self.patterns.contains_key(&key) {
             (key, parts) = ((0, "*".to_owned()), Vec::new());
         }
-        let known = self.patterns.entry(key).or_insert_with(|| parts.clone());
-        for (known, _) in known
+        let existing = self.patterns.entry(key).or_insert_with(|| parts.clone());
+        for (existing, _) in existing
             .iter_mut()
             .zip(&parts)
-            .filter(|(known, part)| known != part)
+            .filter(|(existing, part)| existing != part)
         {
-            "*".clone_into(known);
+            "*".clone_into(existing);
         }
     }
 
     /// Returns a note for the summary, unless [`warn_of_discarded`] has already said everything.
     pub(super) fn describe(&self, syntax: Syntax) -> Option<String> {
-        // A script can only catch the summary, which Python issues as a `UserWarning`.
+        // Always return the note for Python, because it becomes a `UserWarning`, the only form that
+        // a script can catch.
         (self.has_other_kinds || syntax == Syntax::Python && self.files.tasks > 0).then(|| {
             format!(
                 "{} wrote undeclared files: {}; to keep all of them, {}",
@@ -138,16 +142,17 @@ impl DroppedFiles {
     }
 
     fn remedy(&self, syntax: Syntax) -> String {
-        let join = |((_, last), parts): (&(usize, String), &Vec<String>)| {
-            String::from_iter(parts.iter().map(|part| format!("{part}/"))) + last
+        let join = |((_, file_pattern), parts): (&(usize, String), &Vec<String>)| {
+            String::from_iter(parts.iter().map(|part| format!("{part}/"))) + file_pattern
         };
         let mut patterns: Vec<String> = self.patterns.iter().map(join).collect();
         if patterns.iter().any(|pattern| pattern == "*") {
             patterns = vec!["*".to_owned()];
         }
-        // Python's `map` gives each task a directory by itself.
-        let is_apart = self.has_same_name && syntax == Syntax::CommandLine;
-        let directories = if is_apart {
+        // Suggest separate output directories only for the CLI, because Python's `map` already
+        // creates one per task.
+        let needs_separate_dirs = self.has_same_name && syntax == Syntax::CommandLine;
+        let directories = if needs_separate_dirs {
             " --output-dir 'run{#}'"
         } else {
             ""
@@ -156,5 +161,5 @@ impl DroppedFiles {
     }
 }
 
-/// The most patterns in one hint. Beyond this, the hint suggests `*`.
+/// Maximum number of patterns in one hint. Beyond this, the hint suggests `*`.
 const PATTERNS_MAX: usize = 4;

@@ -1,4 +1,5 @@
-//! Warns if tasks have run without the venv, conda environment or modules of their submitter.
+//! Warns if tasks ran without the virtualenv, conda environment or environment modules that were
+//! active when they were submitted.
 
 use muster_node::active_environment::{VARIABLES, checksum, values};
 use muster_proto::outcome::RunResult;
@@ -12,8 +13,8 @@ use super::{Syntax, shown};
 pub struct ExpectedEnvironment([String; 3]);
 
 impl ExpectedEnvironment {
-    /// Returns what is active in this process, unless the tasks get a `PATH` or software, or their
-    /// command names the environment itself.
+    /// Captures this process's active environments. Expects nothing if the tasks get a `PATH`, use
+    /// `--software` or `--in-place`, or name the environment in their command.
     pub fn of(template: &Template, has_software: bool, command: &[String]) -> ExpectedEnvironment {
         if has_software
             || template.in_place.is_some()
@@ -30,22 +31,22 @@ impl ExpectedEnvironment {
         }))
     }
 
-    /// Returns a warning if the worker of a task had another environment.
-    pub fn compare(&self, ran: &RunResult, syntax: Syntax) -> Option<String> {
-        let all = self.0.iter().zip(ran.environment).zip(VARIABLES);
-        let lacking = all.filter(|((own, theirs), _)| !own.is_empty() && checksum(own) != *theirs);
-        let lacking =
-            Vec::from_iter(lacking.map(|((own, _), (_, kind))| format!("{kind} {}", shown(own))));
-        let (pass, software) = match syntax {
+    /// Returns a warning if the task's worker had a different environment.
+    pub fn compare(&self, run_result: &RunResult, syntax: Syntax) -> Option<String> {
+        let environments = self.0.iter().zip(run_result.environment).zip(VARIABLES);
+        let missing = environments.filter(|((expected, worker_checksum), _)| !expected.is_empty() && checksum(expected) != *worker_checksum);
+        let missing =
+            Vec::from_iter(missing.map(|((expected, _), (_, kind))| format!("{kind} {}", shown(expected))));
+        let (env_option, software_option) = match syntax {
             Syntax::CommandLine => ("--env-all", "--software"),
             Syntax::Python => ("env_all=True", "software="),
         };
-        (!lacking.is_empty()).then(|| {
+        (!missing.is_empty()).then(|| {
             format!(
                 "tasks ran in the environment of worker {}, not with your {}. With a shared disk, \
-                 add {pass} or {}; without one, send a packed environment with {software}",
-                shown(&ran.worker),
-                lacking.join(" and "),
+                 add {env_option} or {}; without one, send a packed environment with {software_option}",
+                shown(&run_result.worker),
+                missing.join(" and "),
                 syntax.in_place()
             )
         })

@@ -1,4 +1,4 @@
-//! Recognises a program that a task did not find, and suggests the one that was meant.
+//! Detects that a task's program was not found, and suggests a likely correction.
 
 use std::env;
 use std::os::unix::fs::PermissionsExt as _;
@@ -14,47 +14,48 @@ use crate::describe::sandbox_path::local_path;
 pub struct MissingProgram {
     /// The program as the command names it.
     pub name: String,
-    /// Whether the task has failed for this, and has written nothing else to standard error.
+    /// Whether this fully explains the failure: the task wrote nothing else to standard error.
     pub is_whole_failure: bool,
 }
 
 impl MissingProgram {
     pub(super) fn find(
-        ran: &RunResult,
+        run_result: &RunResult,
         stderr: &str,
         task: &dyn TaskFacts,
     ) -> Option<MissingProgram> {
-        if ran.result == Err(Failure::NotFound) {
+        if run_result.result == Err(Failure::NotFound) {
             let (name, is_whole_failure) = (task.program(), true);
             return (!name.is_empty()).then_some(MissingProgram {
                 name,
                 is_whole_failure,
             });
         }
-        // A shell or `env` has looked for the program. They report that only in words and by code 127.
-        let has_code = ran.result == Err(Failure::Exit(127));
+        // Otherwise parse stderr, because a shell or `env` reports a missing program only with a
+        // message and exit status 127.
+        let exited_with_127 = run_result.result == Err(Failure::Exit(127));
         let name = stderr
             .lines()
-            .find_map(|line| name_in_message(line, has_code))?;
+            .find_map(|line| name_in_message(line, exited_with_127))?;
         Some(MissingProgram {
             name: name.to_owned(),
-            is_whole_failure: has_code && stderr.lines().count() == 1,
+            is_whole_failure: exited_with_127 && stderr.lines().count() == 1,
         })
     }
 }
 
-/// Returns the program in a message such as `bash: line 1: pyhton: command not found`.
-fn name_in_message(line: &str, has_code: bool) -> Option<&str> {
-    let (before, message) = line.rsplit_once(": ")?;
-    let (place, name) = before.rsplit_once(": ")?;
+/// Extracts the program name from a message such as `bash: line 1: pyhton: command not found`.
+fn name_in_message(line: &str, exited_with_127: bool) -> Option<&str> {
+    let (prefix, message) = line.rsplit_once(": ")?;
+    let (reporter, name) = prefix.rsplit_once(": ")?;
     let is_shell = matches!(
-        place.split(':').next(),
+        reporter.split(':').next(),
         Some("sh" | "/bin/sh" | "bash" | "env")
     );
     let is_missing = match message {
         "command not found" => true,
-        "not found" => is_shell || has_code,
-        "No such file or directory" => is_shell && has_code,
+        "not found" => is_shell || exited_with_127,
+        "No such file or directory" => is_shell && exited_with_127,
         _ => false,
     };
     is_missing.then(|| name.trim_matches(['\'', '‘', '’']))
@@ -66,17 +67,17 @@ pub(super) fn advice(name: &str) -> String {
         return " To run a shell command line, put all of it in one pair of quotes.".to_owned();
     }
     let is_program = |path: &str| {
-        let found = local_path(path).metadata();
-        found.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
+        let stat = local_path(path).metadata();
+        stat.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
     };
-    let (directory, base) = name.split_at(name.rfind('/').map_or(0, |at| at + 1));
+    let (directory, base) = name.split_at(name.rfind('/').map_or(0, |offset| offset + 1));
     let search_path = env::var("PATH").unwrap_or_default();
-    let searched = search_path
+    let search_dirs = search_path
         .split(':')
         .map(|dir| format!("{dir}/"))
         .chain(["./".to_owned()]);
     let directories = match directory {
-        "" => searched.collect(),
+        "" => search_dirs.collect(),
         directory => vec![directory.to_owned()],
     };
     let listings = Listings::below(".");
@@ -84,19 +85,19 @@ pub(super) fn advice(name: &str) -> String {
         .iter()
         .flat_map(|dir| listings.starting_with(dir));
     let distance = |path: &str| strsim::osa_distance(base, path.rsplit('/').next().unwrap_or(path));
-    let near =
+    let close_matches =
         paths.filter(|path| distance(path) <= (base.len() / 3).clamp(1, 2) && is_program(path));
-    let Some(nearest) = near.min_by_key(|path| distance(path)) else {
+    let Some(nearest) = close_matches.min_by_key(|path| distance(path)) else {
         return String::new();
     };
-    let word = if directory.is_empty() && !nearest.starts_with("./") {
+    let suggestion = if directory.is_empty() && !nearest.starts_with("./") {
         nearest.rsplit('/').next().unwrap_or(&nearest)
     } else {
         &nearest
     };
-    if word == name {
+    if suggestion == name {
         format!(" This host has it as {}.", shown(&nearest))
     } else {
-        format!(" Did you mean {}?", shown(word))
+        format!(" Did you mean {}?", shown(suggestion))
     }
 }

@@ -1,5 +1,5 @@
-//! Finds companion files whose names a program derives from an input, for example indexes and parts
-//! of databases.
+//! Finds companion files that a program may open next to an input, such as the index `ref.fa.fai`
+//! for `ref.fa`, and warns if they are not uploaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,11 +10,10 @@ use super::{Syntax, list};
 use crate::describe::arguments::CommandWord;
 use crate::describe::command_files::Listings;
 
-/// Files next to an ensemble's inputs that are not uploaded, grouped by the pattern that would
-/// upload them.
+/// The companion files that are not uploaded, keyed by the pattern that would upload them.
 #[derive(Debug, Default)]
 pub struct RelatedFiles {
-    /// Files next to the inputs that all tasks share. They are always reported.
+    /// Companions of the inputs that all tasks share. They are always reported.
     of_shared: BTreeMap<String, BTreeSet<String>>,
     /// Files that are less likely to be needed. They are reported only after a failure.
     of_others: BTreeMap<String, BTreeSet<String>>,
@@ -29,14 +28,15 @@ impl RelatedFiles {
         is_declared: &dyn Fn(&str) -> bool,
     ) -> RelatedFiles {
         let (listings, mut related) = (Listings::below("."), RelatedFiles::default());
-        let others = sample
+        let sampled_paths = sample
             .iter()
             .flat_map(|paths| paths.iter().take(SAMPLED_PATHS_MAX));
-        // A source with a single argument gives every task the same path.
+        // Treat a path as shared if every sampled task has it, as happens with a one-element
+        // argument list.
         let is_common = |path| sample.len() > 1 && sample.iter().all(|paths| paths.contains(path));
         let shared = shared.iter().map(|word| (word, true));
-        let words = shared.chain(others.map(|word| (word, is_common(word))));
-        // Some programs take the common start of several files, as `plink --bfile` does.
+        let words = shared.chain(sampled_paths.map(|word| (word, is_common(word))));
+        // Some programs take a common prefix of several files, as `plink --bfile` does.
         let is_prefix = |word: &str| {
             word.contains(char::is_alphabetic)
                 && listings.starting_with(&format!("{word}.")).len() > 1
@@ -44,36 +44,36 @@ impl RelatedFiles {
         let mut seen = BTreeSet::new();
         for (word, is_shared) in words {
             let word = word.trim_start_matches("./");
-            let found = listings.metadata(word);
-            if word.is_empty() || found.as_ref().is_some_and(|metadata| metadata.is_dir()) {
+            let stat = listings.metadata(word);
+            if word.is_empty() || stat.as_ref().is_some_and(|metadata| metadata.is_dir()) {
                 continue;
             }
-            let is_program = found
+            let is_program = stat
                 .as_ref()
                 .is_some_and(|metadata| metadata.permissions().mode() & 0o111 != 0);
             let stem = word
                 .rsplit_once('.')
-                .filter(|(_, extension)| found.is_some() && !extension.contains('/'));
+                .filter(|(_, extension)| stat.is_some() && !extension.contains('/'));
             let stem = stem
                 .map(|(stem, _)| stem)
                 .filter(|stem| !stem.is_empty() && !stem.ends_with('/'));
-            for (start, path) in [word].into_iter().chain(stem).flat_map(|start| {
-                let paths = listings.starting_with(&format!("{start}."));
-                paths.into_iter().map(move |path| (start, path))
+            for (prefix, path) in [word].into_iter().chain(stem).flat_map(|prefix| {
+                let paths = listings.starting_with(&format!("{prefix}."));
+                paths.into_iter().map(move |path| (prefix, path))
             }) {
-                let ending = path.rsplit('.').next().unwrap_or_default();
-                let (is_index, adds_extension) = (INDEX_ENDINGS.contains(&ending), start == word);
-                let is_likely = is_index || adds_extension && found.is_some() && is_shared;
-                let is_wanted = is_likely || adds_extension && found.is_none() && is_prefix(word);
+                let suffix = path.rsplit('.').next().unwrap_or_default();
+                let (is_index, adds_extension) = (INDEX_ENDINGS.contains(&suffix), prefix == word);
+                let is_likely = is_index || adds_extension && stat.is_some() && is_shared;
+                let is_wanted = is_likely || adds_extension && stat.is_none() && is_prefix(word);
                 let is_source =
-                    is_program && SOURCE_ENDINGS.contains(&ending) || is_leftover(ending);
+                    is_program && SOURCE_ENDINGS.contains(&suffix) || is_leftover(suffix);
                 if is_wanted && !is_source && !is_declared(&path) && seen.insert(path.clone()) {
                     let files = if is_likely && is_shared {
                         &mut related.of_shared
                     } else {
                         &mut related.of_others
                     };
-                    files.entry(format!("{start}.*")).or_default().insert(path);
+                    files.entry(format!("{prefix}.*")).or_default().insert(path);
                 }
             }
         }
@@ -81,27 +81,28 @@ impl RelatedFiles {
     }
 
     /// Forgets the files that a task has written itself.
-    pub(super) fn remove_written(&mut self, ran: &RunResult) {
+    pub(super) fn remove_written(&mut self, run_result: &RunResult) {
         for files in self
             .of_shared
             .values_mut()
             .chain(self.of_others.values_mut())
         {
-            for name in ran.file_names() {
+            for name in run_result.file_names() {
                 files.remove(name.as_str());
             }
         }
     }
 
-    /// Returns a note for each input, or after a failure for the first one that has any.
+    /// Returns a note for each shared input with companions. After a failure, adds one for the
+    /// first of the other inputs.
     pub fn describe(&self, syntax: Syntax, has_failure: bool) -> Vec<String> {
-        let is_left = |(_, files): &(&String, &BTreeSet<String>)| !files.is_empty();
+        let has_files = |(_, files): &(&String, &BTreeSet<String>)| !files.is_empty();
         let shared = self
             .of_shared
             .iter()
-            .filter(is_left)
+            .filter(has_files)
             .take(super::NAMES_SHOWN_MAX);
-        let other = self.of_others.iter().find(is_left).filter(|_| has_failure);
+        let other = self.of_others.iter().find(has_files).filter(|_| has_failure);
         let describe = |(pattern, files): (&String, &BTreeSet<String>)| {
             format!(
                 "not sent: {}; if the program reads such files beside its input, add {}",
@@ -113,7 +114,7 @@ impl RelatedFiles {
     }
 }
 
-/// Returns the texts of words, except absolute paths: these mean the same at the worker.
+/// Returns the text of each word except absolute paths, which the task opens on the worker.
 pub fn relative_words(words: Vec<CommandWord>) -> impl Iterator<Item = String> {
     words
         .into_iter()
@@ -121,22 +122,23 @@ pub fn relative_words(words: Vec<CommandWord>) -> impl Iterator<Item = String> {
         .filter(|text| !text.starts_with('/'))
 }
 
-/// Whether an extension is that of a backup, of a batch job's log (`o1234`), or of a renamed result (`t7`).
-fn is_leftover(ending: &str) -> bool {
-    let job = ending.strip_prefix(['o', 'e', 't']).map(str::parse::<u64>);
-    matches!(ending, "bak" | "orig" | "old" | "save")
-        || ending.ends_with('~')
+/// Returns whether an extension marks a backup, a batch job's log (`o1234`) or a renamed result
+/// (`t7`).
+fn is_leftover(suffix: &str) -> bool {
+    let job = suffix.strip_prefix(['o', 'e', 't']).map(str::parse::<u64>);
+    matches!(suffix, "bak" | "orig" | "old" | "save")
+        || suffix.ends_with('~')
         || matches!(job, Some(Ok(_)))
 }
 
-/// The most paths per task that are searched for companion files.
+/// Maximum number of paths per task that are searched for companion files.
 const SAMPLED_PATHS_MAX: usize = 64;
 /// Index file suffixes of samtools, tabix, bwa, bowtie2, Picard, BLAST and others.
 const INDEX_ENDINGS: [&str; 24] = [
     "fai", "gzi", "bai", "crai", "csi", "tbi", "idx", "index", "dict", "amb", "ann", "bwt", "pac",
     "sa", "0123", "bt2", "ht2", "mmi", "nhr", "nin", "nsq", "phr", "pin", "psq",
 ];
-/// The files from which a program of the same name is built.
+/// Extensions of source files, which a compiled program of the same name does not need.
 const SOURCE_ENDINGS: [&str; 13] = [
     "c", "cc", "cpp", "cxx", "cu", "h", "hpp", "f", "f90", "F90", "rs", "go", "o",
 ];

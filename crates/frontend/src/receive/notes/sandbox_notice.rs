@@ -1,6 +1,7 @@
-//! Tells the user, before the first task starts, which files in the current directory are uploaded.
+//! Tells the user, before the first task starts, which files in the current directory are uploaded
+//! to the tasks' sandboxes (their temporary working directories).
 //!
-//! It states facts from the directory's listing, and does not guess what a program will open.
+//! The notice is based only on the directory listing, and does not guess what a program will open.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
@@ -15,7 +16,7 @@ use super::{Syntax, list, shown};
 use crate::describe::command_files::{DeclaredOutputs, SentFiles};
 use crate::describe::sandbox_path::{is_current_dir, local_path};
 
-/// The files of the tasks of one command.
+/// The declared files of a run, from which the notice is built.
 pub struct SandboxNotice<'a> {
     pub syntax: Syntax,
     /// The inputs that all tasks get.
@@ -37,7 +38,7 @@ impl std::fmt::Debug for SandboxNotice<'_> {
 }
 
 impl SandboxNotice<'_> {
-    /// Returns the notice as one line, unless there is nothing to say.
+    /// Returns the notice as one line, or `None` if there is nothing to report.
     pub fn describe(mut self) -> Option<String> {
         let mut reader = Reader {
             excluded: ExcludedPaths::new(self.excluded),
@@ -57,13 +58,13 @@ impl SandboxNotice<'_> {
         names.extend((!rest.is_empty()).then(|| format!("and {} more", rest.len())));
         self.shared.sort();
         self.shared.dedup();
-        let with = if self.shared.is_empty() {
+        let shared_clause = if self.shared.is_empty() {
             String::new()
         } else {
             format!(" with {}", list(&self.shared))
         };
         Some(format!(
-            "Tasks run in sandboxes{with}. Not sent: {}. If tasks need these, use {}",
+            "Tasks run in sandboxes{shared_clause}. Not sent: {}. If tasks need these, use {}",
             shown(&names.join(", ")),
             self.syntax.recipes()
         ))
@@ -78,25 +79,25 @@ impl SandboxNotice<'_> {
             if is_tool_directory(name) || name.starts_with(".muster") || name.starts_with(".git") {
                 continue;
             }
-            let (sent, outputs) = ((self.sent)(), (self.outputs)());
-            if sent.covers(&path) || outputs.covers(&path) {
+            let (inputs, outputs) = ((self.sent)(), (self.outputs)());
+            if inputs.covers(&path) || outputs.covers(&path) {
                 has_declared = true;
                 continue;
             }
             match local_path(&path).metadata() {
-                Ok(found) if found.is_dir() => {
-                    let (directory, before) = (format!("{path}/"), unsent.len());
-                    let is_entered = sent.overlaps(&path) || outputs.may_be_below(&path);
-                    if is_entered
-                        && (self.find_unsent(reader, &directory, unsent) || unsent.len() == before)
+                Ok(metadata) if metadata.is_dir() => {
+                    let (directory, len_before) = (format!("{path}/"), unsent.len());
+                    let should_descend = inputs.overlaps(&path) || outputs.may_be_below(&path);
+                    if should_descend
+                        && (self.find_unsent(reader, &directory, unsent) || unsent.len() == len_before)
                     {
                         has_declared = true;
                     } else {
-                        unsent.truncate(before);
+                        unsent.truncate(len_before);
                         unsent.push(directory);
                     }
                 }
-                Ok(found) if found.is_file() && !is_own_stream(&found) => unsent.push(path),
+                Ok(metadata) if metadata.is_file() && !is_own_stream(&metadata) => unsent.push(path),
                 Ok(_) | Err(_) => {}
             }
         }
@@ -104,12 +105,12 @@ impl SandboxNotice<'_> {
     }
 
     fn describe_whole_directory(&self, reader: &mut Reader) -> String {
-        let (mut parts, mut files, mut bytes) = (Vec::new(), 0, 0);
+        let (mut notable_entries, mut files, mut bytes) = (Vec::new(), 0, 0);
         for path in reader.list("") {
-            let before = parts.len();
-            let (count, size) = reader.measure(&path, &mut parts);
-            if size - parts[before..].iter().map(|(_, size)| size).sum::<u64>() >= LARGE_BYTES {
-                parts.push((path, size));
+            let len_before = notable_entries.len();
+            let (count, size) = reader.measure(&path, &mut notable_entries);
+            if size - notable_entries[len_before..].iter().map(|(_, size)| size).sum::<u64>() >= LARGE_BYTES {
+                notable_entries.push((path, size));
             }
             (files, bytes) = (files + count, bytes + size);
         }
@@ -118,18 +119,18 @@ impl SandboxNotice<'_> {
             counted(files, "file"),
             format_size(bytes)
         );
-        if parts.is_empty() {
+        if notable_entries.is_empty() {
             return text;
         }
-        parts.sort_by_key(|(path, size)| (*size >= LARGE_BYTES, path.matches('/').count()));
-        let rest = if parts.len() > NAMES_MAX { ", ..." } else { "" };
-        parts.truncate(NAMES_MAX);
+        notable_entries.sort_by_key(|(path, size)| (*size >= LARGE_BYTES, path.matches('/').count()));
+        let rest = if notable_entries.len() > NAMES_MAX { ", ..." } else { "" };
+        notable_entries.truncate(NAMES_MAX);
         let names = Vec::from_iter(
-            parts
+            notable_entries
                 .iter()
                 .map(|(path, size)| format!("{} ({})", shown(path), format_size(*size))),
         );
-        let paths = Vec::from_iter(parts.into_iter().map(|(path, _)| path));
+        let paths = Vec::from_iter(notable_entries.into_iter().map(|(path, _)| path));
         let option = match self.syntax {
             Syntax::CommandLine => self.syntax.option("exclude-input", &paths),
             Syntax::Python => format!("exclude_input={paths:?}"),
@@ -166,47 +167,49 @@ impl Reader {
         paths
     }
 
-    /// Returns the number and the size of the files at a path, and collects its private parts.
+    /// Returns the file count and total size of `path`. Adds virtual environments and entries that
+    /// may hold secrets to `private`.
     fn measure(&mut self, path: &str, private: &mut Vec<(String, u64)>) -> (u64, u64) {
-        let (place, before) = (local_path(path), private.len());
+        let (local, len_before) = (local_path(path), private.len());
         // A symbolic link within the directory is uploaded as a link, so it adds no size.
         let is_inner_link = path.contains('/')
-            && place
+            && local
                 .read_link()
                 .is_ok_and(|target| target.is_relative() && !target.starts_with(".."));
-        let Some(found) = place.metadata().ok().filter(|_| !is_inner_link) else {
+        let Some(metadata) = local.metadata().ok().filter(|_| !is_inner_link) else {
             return (0, 0);
         };
-        let (mut files, mut bytes) = if found.is_file() {
-            (1, found.len())
+        let (mut files, mut bytes) = if metadata.is_file() {
+            (1, metadata.len())
         } else {
             (0, 0)
         };
-        if found.is_dir() {
-            for below in self.list(&format!("{path}/")) {
-                let (count, size) = self.measure(&below, private);
+        if metadata.is_dir() {
+            for child in self.list(&format!("{path}/")) {
+                let (count, size) = self.measure(&child, private);
                 (files, bytes) = (files + count, bytes + size);
             }
         }
         let name = path.rsplit('/').next().unwrap_or(path);
-        let is_environment = found.is_dir()
+        let is_environment = metadata.is_dir()
             && ["pyvenv.cfg", "conda-meta"]
                 .iter()
-                .any(|mark| place.join(mark).exists());
+                .any(|marker| local.join(marker).exists());
         if is_environment || PRIVATE_NAMES.contains(&name) || name.starts_with(".env.") {
-            private.truncate(before);
+            private.truncate(len_before);
             private.push((path.to_owned(), bytes));
         }
         (files, bytes)
     }
 }
 
-/// Writes many files of one kind as a pattern, so that they do not hide a single `config.ini`.
+/// Collapses many similar names into a pattern, so that they do not crowd out a single
+/// `config.ini`.
 fn abbreviate(paths: Vec<String>) -> Vec<String> {
     let mut kinds = BTreeMap::<String, Vec<String>>::new();
     for path in paths {
         let (directory, name) =
-            path.split_at(path.trim_end_matches('/').rfind('/').map_or(0, |at| at + 1));
+            path.split_at(path.trim_end_matches('/').rfind('/').map_or(0, |offset| offset + 1));
         let kind = match name
             .rsplit_once('.')
             .filter(|(stem, _)| !stem.is_empty() && !name.ends_with('/'))
@@ -241,7 +244,7 @@ fn abbreviate(paths: Vec<String>) -> Vec<String> {
     names
 }
 
-/// Returns whether this command's standard output or standard error goes to a file.
+/// Returns whether this process's stdout or stderr is redirected to `file`.
 fn is_own_stream(file: &Metadata) -> bool {
     let streams = [
         rustix::fs::fstat(std::io::stdout()),
@@ -274,7 +277,7 @@ const PRIVATE_NAMES: [&str; 9] = [
     ".aws",
     ".netrc",
 ];
-/// The size from which a part of the directory is named.
+/// Entries of at least this size are mentioned as large.
 const LARGE_BYTES: u64 = 50 << 20;
 const LISTED_ENTRIES_MAX: usize = 100_000;
 const NAMES_MAX: usize = 12;

@@ -8,18 +8,19 @@ use super::{Occurrences, Syntax, TaskFacts};
 use crate::describe::command_files::Listings;
 use crate::describe::sandbox_path::{is_pattern, local_path};
 
-/// The files that tasks have named and lacked.
+/// The local files that tasks complained about because they were not uploaded.
 #[derive(Debug, Default)]
 pub(super) struct UnsentFiles {
-    /// By the directory from which tasks were submitted.
+    /// Cached listings, keyed by the directory from which tasks were submitted.
     listings: BTreeMap<String, Listings>,
     files: Occurrences,
-    /// Directories of this host in which tasks have failed to open a file that is not there either.
+    /// Local directories in which a task failed to open a file that does not exist locally either.
+    /// The task was probably trying to create it.
     directories: Occurrences,
 }
 
 impl UnsentFiles {
-    pub(super) fn add(&mut self, ran: &RunResult, stderr: &str, task: &dyn TaskFacts) {
+    pub(super) fn add(&mut self, run_result: &RunResult, stderr: &str, task: &dyn TaskFacts) {
         let Some(directory) = task.directory().filter(|_| !stderr.is_empty()) else {
             return;
         };
@@ -30,15 +31,15 @@ impl UnsentFiles {
             .iter()
             .flat_map(|mention| mention.local_paths(listings));
         let mut paths = Vec::from_iter(found.collect::<BTreeSet<String>>());
-        let absent = mentions
+        let absent_paths = mentions
             .iter()
             .filter(|mention| mention.is_set_off && mention.text.contains(['.', '/']));
-        let absent = absent.filter(|mention| listings.metadata(mention.text).is_none());
-        let absent = Vec::from_iter(absent.map(|mention| mention.text.trim_start_matches("./")));
-        if !absent.is_empty() {
-            paths.extend(find_beside(&task.outside_inputs(), &absent, listings));
+        let absent_paths = absent_paths.filter(|mention| listings.metadata(mention.text).is_none());
+        let absent_paths = Vec::from_iter(absent_paths.map(|mention| mention.text.trim_start_matches("./")));
+        if !absent_paths.is_empty() {
+            paths.extend(find_beside(&task.outside_inputs(), &absent_paths, listings));
         }
-        let parents = absent
+        let parents = absent_paths
             .iter()
             .filter_map(|path| Some(path.rsplit_once('/')?.0));
         let parents =
@@ -49,15 +50,15 @@ impl UnsentFiles {
                 .is_some_and(|found| found.is_dir())
         });
         let mut parents = Vec::from_iter(parents.map(str::to_owned).filter(|_| paths.is_empty()));
-        // A file that the task has written was not missing.
+        // Ignore files that the task wrote itself.
         let is_written = |path: &str| {
-            let mut names = ran.file_names().map(|name| name.as_str());
+            let mut names = run_result.file_names().map(|name| name.as_str());
             names.any(|name| {
                 name.strip_prefix(path)
                     .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             })
         };
-        for (noted, paths) in [
+        for (occurrences, paths) in [
             (&mut self.files, &mut paths),
             (&mut self.directories, &mut parents),
         ] {
@@ -66,7 +67,7 @@ impl UnsentFiles {
                 task.retain_unsent(paths);
             }
             if !paths.is_empty() {
-                noted.add(std::mem::take(paths));
+                occurrences.add(std::mem::take(paths));
             }
         }
     }
@@ -111,8 +112,8 @@ impl UnsentFiles {
     }
 }
 
-/// Returns the files of these names beside inputs from other directories, which have only their
-/// base names in a sandbox.
+/// Looks for `names` next to inputs from outside the current directory. A task sees those inputs
+/// under their base names, so its messages lack the directory.
 fn find_beside(inputs: &[String], names: &[&str], listings: &Listings) -> BTreeSet<String> {
     let directories = inputs
         .iter()
@@ -120,14 +121,14 @@ fn find_beside(inputs: &[String], names: &[&str], listings: &Listings) -> BTreeS
     let directories = BTreeSet::from_iter(directories).into_iter();
     let paths = directories.flat_map(|dir| names.iter().map(move |name| format!("{dir}/{name}")));
     paths
-        .filter(|path| listings.metadata(path).is_some_and(|found| found.is_file()))
+        .filter(|path| listings.metadata(path).is_some_and(|metadata| metadata.is_file()))
         .collect()
 }
 
-/// Returns a pattern for each directory and extension among the names, which are only a sample.
+/// Generalises `names`, which are only a sample, to one pattern per directory and extension.
 fn widen(names: &[String]) -> Vec<String> {
     let pattern = |name: &String| {
-        let (directory, base) = name.split_at(name.rfind('/').map_or(0, |at| at + 1));
+        let (directory, base) = name.split_at(name.rfind('/').map_or(0, |offset| offset + 1));
         let extension = base.rsplit_once('.').filter(|(stem, _)| !stem.is_empty());
         extension.map_or(name.clone(), |(_, extension)| {
             format!("{directory}*.{extension}")
@@ -159,7 +160,8 @@ impl Mention<'_> {
             found.is_some_and(|metadata| metadata.is_file() || metadata.is_dir() && self.is_set_off)
         };
         if text.starts_with('/') {
-            // The directory of a sandbox is called `box`, and is empty by now or on another host.
+            // Map a path in the task's sandbox, whose directory is called `box`, back to a relative
+            // path. The original no longer exists, or is on another host.
             let name = text
                 .split_once("/box/")
                 .map(|(_, rest)| rest.trim_start_matches("here/"));
@@ -169,7 +171,7 @@ impl Mention<'_> {
         if exists(&text) {
             return vec![text.to_owned()];
         }
-        // A shell passes on a wildcard that matches nothing.
+        // Expand globs, because a shell passes a glob on unchanged if it matches nothing.
         if self.is_set_off && is_pattern(text) && !text.contains(' ') {
             return listings.matches(text);
         }
@@ -180,35 +182,35 @@ impl Mention<'_> {
 /// Returns the parts of a line that may be paths.
 fn mentions(line: &str) -> Vec<Mention<'_>> {
     const QUOTES: [char; 7] = ['\'', '"', '`', '‘', '’', '“', '”'];
-    let is_between = |character: char| {
+    let is_delimiter = |character: char| {
         character.is_whitespace() || QUOTES.contains(&character) || ":;,=()[]<>".contains(character)
     };
     let words: Vec<&str> = line
-        .split(is_between)
+        .split(is_delimiter)
         .map(|word| word.trim_end_matches(['.', '!']))
         .collect();
-    let mention = |is_set_off| move |text| Mention { text, is_set_off };
-    let mut found: Vec<Mention<'_>> = words.iter().copied().map(mention(false)).collect();
+    let mention = |is_delimited| move |text| Mention { text, is_set_off: is_delimited };
+    let mut candidates: Vec<Mention<'_>> = words.iter().copied().map(mention(false)).collect();
     if is_complaint(line) {
         let quoted = line.split(QUOTES).skip(1);
         let between_colons = line.split(": ").map(str::trim);
-        // The first part is the name of the program, unless the line has only one colon.
+        // Skip the first part, which is the program's name unless the line has only one colon.
         let between_colons = between_colons.skip(usize::from(line.matches(": ").count() > 1));
         let last = words.iter().rfind(|word| !word.is_empty()).copied();
         let before_colons = line
             .split(": ")
             .skip(1)
             .filter_map(|part| part.rsplit(' ').next());
-        let set_off = quoted
+        let delimited = quoted
             .chain(between_colons)
             .chain(before_colons)
             .chain(last);
-        found.extend(set_off.map(mention(true)));
+        candidates.extend(delimited.map(mention(true)));
     }
-    found
+    candidates
 }
 
-/// Returns the lines of a text that say that something is missing.
+/// Returns the lines that report something missing.
 pub(super) fn complaints(bytes: &[u8]) -> String {
     let text = muster_proto::os_text::encode(bytes);
     text.lines()
@@ -217,7 +219,7 @@ pub(super) fn complaints(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// Whether a line says that something is missing, in the words of common programs.
+/// Returns whether a line contains one of the usual phrases for a missing file.
 fn is_complaint(line: &str) -> bool {
     const PHRASES: [&str; 9] = [
         "no such",

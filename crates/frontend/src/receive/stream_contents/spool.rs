@@ -1,7 +1,7 @@
-//! Keeps long streams in one unnamed file per process.
+//! Stores long stdout and stderr contents in the *spool*, one anonymous temporary file per process.
 //!
-//! Any number of streams need one descriptor, and nothing stays on disk when the process is killed.
-//! A dropped stream frees its blocks. The file is closed with its last stream.
+//! The streams share one file descriptor, and nothing stays on disk if the process is killed.
+//! Dropping a stream frees its disk blocks, and dropping the last one closes the file.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -84,18 +84,20 @@ impl SpooledStream {
 
 impl Drop for SpooledStream {
     fn drop(&mut self) {
-        // After a fork, the other process may still read the range.
+        // Keep the data if the process has forked since, because the other process may still read
+        // it.
         if self.forks == FORKS.load(Ordering::SeqCst) {
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             let bytes = self.bytes.next_multiple_of(BLOCK_BYTES);
-            // Without support for sparse files, the blocks are freed when the file is closed.
+            // Ignore errors: without sparse file support, the blocks are freed when the file is
+            // closed.
             fallocate(&self.spool.file, flags, self.offset, bytes).ok();
         }
     }
 }
 
 impl Spool {
-    /// Returns the spool of this process. A new one is created on the file system of `dir`.
+    /// Returns this process's spool, creating one in `dir` if necessary.
     fn open(dir: &Path) -> io::Result<Arc<Spool>> {
         static CURRENT: Mutex<Weak<Spool>> = Mutex::new(Weak::new());
         static COUNT_FORKS: Once = Once::new();
@@ -104,7 +106,8 @@ impl Spool {
             unsafe { libc::pthread_atfork(Some(count_fork), None, None) };
         });
         let pid = std::process::id();
-        // Never waits: in a forked child, the holder of the lock may not exist.
+        // Do not wait for the lock, because in a forked child the thread that holds it may not
+        // exist.
         let current = CURRENT.try_lock().ok();
         if let Some(spool) = current.as_ref().and_then(|current| current.upgrade())
             && spool.pid == pid
@@ -130,8 +133,8 @@ extern "C" fn count_fork() {
 
 /// Incremented before each fork, so that parent and child both see the change.
 static FORKS: AtomicU64 = AtomicU64::new(0);
-/// Streams begin at multiples of this, because only whole blocks can be freed.
+/// Alignment of streams in the file, because only whole blocks can be freed.
 const BLOCK_BYTES: u64 = 4 << 10;
 const CHUNK_BYTES: u64 = 256 << 10;
-/// The length at which a new file is begun: 1 000 descriptors are enough for 4 TiB.
+/// The size at which a new spool file is started. 1 000 descriptors are then enough for 4 TiB.
 const SPOOL_BYTES_MAX: u64 = 4 << 30;

@@ -1,6 +1,7 @@
-//! Finds the tasks that a killed `muster run --on` of an earlier release has left at a master.
+//! Finds the tasks that an earlier release's `muster run --on` left at a master when it was killed.
 //!
-//! The key of its submit was derived from its job log, and the master has a digest of each task.
+//! Those releases derived the submit's key from the job log file, and stored a digest of each task
+//! at the master.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -20,8 +21,8 @@ use crate::Client;
 use crate::describe::ensemble::{Ensemble, InputFiles, TaskDigests};
 use crate::submit::submit_ensemble::join_blocking;
 
-/// Returns the open tasks that match the ensemble's tasks, by position, and the remaining open
-/// tasks.
+/// Returns the killed run's pending tasks in two parts: those that match a task in `ensemble`,
+/// keyed by its position, and the rest.
 pub(crate) async fn find_open_tasks(
     client: &Client,
     name: &str,
@@ -31,21 +32,21 @@ pub(crate) async fn find_open_tasks(
     let Some(key) = submit_key(job_log) else {
         return Ok(Default::default());
     };
-    let listed = ResumeFile::open(name, job_log)?
+    let resume_file_tasks = ResumeFile::open(name, job_log)?
         .find(client, ensemble)
         .await?;
-    let mut same = BTreeMap::from_iter(listed.into_iter().map(|(task, at)| (at, task)));
+    let mut matched = BTreeMap::from_iter(resume_file_tasks.into_iter().map(|(task, position)| (position, task)));
     let runs = client
         .submit_by_key(key)
         .await?
         .map(|submit| submit.runs)
         .unwrap_or_default();
-    let mut others = client
+    let mut unmatched = client
         .pending(&runs.iter().map(RowRun::range).collect())
         .await?
         .unwrap_or_default();
-    if others.is_empty() {
-        return Ok((same, others));
+    if unmatched.is_empty() {
+        return Ok((matched, unmatched));
     }
     let (mut files, ensemble) = (
         InputFiles::with_hash_cache().with_site_data(client.data_finder()),
@@ -53,47 +54,48 @@ pub(crate) async fn find_open_tasks(
     );
     let compare = move || {
         let template = ensemble.template(&mut files)?.value;
-        let shared = TaskDigests::of(&template);
+        let shared_digests = TaskDigests::of(&template);
         for run in runs {
-            let Some(at) = ensemble
+            let Some(position) = ensemble
                 .place_of(run.row + 1)
-                .filter(|_| others.contains(run.first))
+                .filter(|_| unmatched.contains(run.first))
             else {
                 continue;
             };
-            let now = ensemble.readable_tasks(&mut files, at..at + 1)?.value.tasks;
-            let own = ensemble
-                .request_of(at)
+            let current_tasks = ensemble.readable_tasks(&mut files, position..position + 1)?.value.tasks;
+            let row_override = ensemble
+                .request_of(position)
                 .map(|request| request.apply(&template));
-            let own = own.as_ref().map(TaskDigests::of);
-            if now
+            let row_override = row_override.as_ref().map(TaskDigests::of);
+            if current_tasks
                 .iter()
-                .any(|(_, task)| own.as_ref().unwrap_or(&shared).digest(task) == run.digest)
+                .any(|(_, task)| row_override.as_ref().unwrap_or(&shared_digests).digest(task) == run.digest)
             {
-                others.remove(*same.entry(at).or_insert(run.first));
+                unmatched.remove(*matched.entry(position).or_insert(run.first));
             }
         }
-        Ok((same, others))
+        Ok((matched, unmatched))
     };
     join_blocking(spawn_blocking(compare)).await
 }
 
-/// Returns the key that belongs to this very file; none if a run still has the file.
+/// Derives the submit key from the job log's path, inode and creation time. Returns `None` if a
+/// running command still has the file locked.
 fn submit_key(job_log: &Path) -> Option<SubmitKey> {
-    let found = job_log.metadata().ok().filter(|found| found.is_file())?;
+    let metadata = job_log.metadata().ok().filter(|metadata| metadata.is_file())?;
     if matches!(
         File::open(job_log).ok()?.try_lock_shared(),
         Err(TryLockError::WouldBlock)
     ) {
         return None;
     }
-    let created = found
+    let created = metadata
         .created()
         .ok()
-        .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let (mut hasher, mut key) = (blake3::Hasher::new(), [0; 16]);
     hasher.update(job_log.as_os_str().as_encoded_bytes());
-    hasher.update(&found.ino().to_le_bytes());
+    hasher.update(&metadata.ino().to_le_bytes());
     hasher.update(&created.unwrap_or_default().as_nanos().to_le_bytes());
     hasher.finalize_xof().fill(&mut key);
     Some(SubmitKey(key))

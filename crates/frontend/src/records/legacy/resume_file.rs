@@ -1,4 +1,5 @@
-//! The file in which earlier releases have listed the tasks of a `muster run --on`.
+//! Reads the file in which earlier releases listed the tasks of a `muster run --on`, so that the
+//! run can still be resumed.
 
 use std::collections::BTreeMap;
 use std::fs::{self};
@@ -15,7 +16,7 @@ use crate::Client;
 use crate::describe::ensemble::Ensemble;
 use crate::records::dirs;
 
-/// The file with the tasks of one job log at one master.
+/// The task list for one job log and one master.
 #[derive(Debug)]
 pub struct ResumeFile {
     path: PathBuf,
@@ -24,9 +25,10 @@ pub struct ResumeFile {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Line {
-    /// The incarnation of the tasks in the lines below. Earlier releases write none.
+    /// The incarnation (one start of the master) that issued the following tasks. The oldest
+    /// releases omit this line.
     Incarnation(Incarnation),
-    /// Tasks with the numbers that they have in the ensemble.
+    /// Submitted tasks, each with its row number in the run.
     Submitted(Vec<(TaskId, u64)>),
     /// Tasks whose outcomes are in the job log.
     Delivered(Vec<TaskId>),
@@ -47,8 +49,8 @@ impl ResumeFile {
         Ok(ResumeFile { path })
     }
 
-    /// Finds the tasks of the ensemble that the master still has, by their command lines. Returns
-    /// each with its place.
+    /// Finds the tasks of `ensemble` that the master still has. Returns each task's id and its
+    /// position in the ensemble.
     ///
     /// # Errors
     /// Fails if the master cannot be reached.
@@ -57,49 +59,50 @@ impl ResumeFile {
         client: &Client,
         ensemble: &Ensemble,
     ) -> Result<Vec<(TaskId, u64)>, CommandError> {
-        let left = self.read(&client.numbering().await?);
-        let mut found: Vec<(TaskId, u64)> = Vec::new();
-        let Some((first, last)) = left.keys().next().zip(left.keys().last()) else {
+        let undelivered = self.read(&client.numbering().await?);
+        let mut matches: Vec<(TaskId, u64)> = Vec::new();
+        let Some((first, last)) = undelivered.keys().next().zip(undelivered.keys().last()) else {
             return Ok(Vec::new());
         };
         let mut next = Some(*first);
         while let Some(from) = next.filter(|from| from <= last) {
-            // A master of wire version 1 lists no tasks, so all are submitted.
+            // A master with wire version 1 cannot list tasks, so none are found and all are
+            // submitted again.
             let page = client.list_tasks(from, *last).await?.unwrap_or_default();
             next = page.last().map(|record| TaskId(record.task.0 + 1));
-            found.extend(page.iter().filter_map(|record| {
-                let at = ensemble.place_of(*left.get(&record.task)?)?;
-                // The command line may have been edited.
+            matches.extend(page.iter().filter_map(|record| {
+                let position = ensemble.place_of(*undelivered.get(&record.task)?)?;
+                // Compare the command lines, because the user may have edited the command since.
                 record
-                    .has_command(&ensemble.command_of(at))
-                    .then_some((record.task, at))
+                    .has_command(&ensemble.command_of(position))
+                    .then_some((record.task, position))
             }));
         }
-        // The commands that wrote this file created no submits, so a task in a submit is a
-        // different task with the same number.
+        // Drop tasks that belong to a stored submit. The releases that wrote this file stored no
+        // submits, so these are unrelated tasks with the same ids.
         let mut from = *first;
         while from <= *last
             && client.stores_submits()
             && let Some(submit) = client.submit_in((from, *last)).await?
         {
-            found.retain(|(task, _)| submit.runs.iter().all(|run| run.row_of(*task).is_none()));
+            matches.retain(|(task, _)| submit.runs.iter().all(|run| run.row_of(*task).is_none()));
             from = TaskId(submit.runs.first().map_or(*last, |run| run.range().1).0 + 1);
         }
-        // A task whose result another command has taken runs again.
-        let tasks = found.iter().map(|(task, _)| (*task, *task)).collect();
+        // Drop tasks whose results another command has collected, so that they run again.
+        let tasks = matches.iter().map(|(task, _)| (*task, *task)).collect();
         if let Some(pending) = client.pending(&tasks).await? {
-            found.retain(|(task, _)| pending.contains(*task));
+            matches.retain(|(task, _)| pending.contains(*task));
         }
-        Ok(found)
+        Ok(matches)
     }
 
-    /// Returns the master's tasks without a delivered outcome, and their numbers in the ensemble.
+    /// Returns the tasks without a delivered outcome, each with its row number.
     fn read(&self, numbering: &Numbering) -> BTreeMap<TaskId, u64> {
         let mut incarnation = None;
         let file = fs::File::open(&self.path).into_iter();
         let lines = file.flat_map(|file| BufReader::new(file).lines());
         let (mut numbers, mut tasks_by_number) = (BTreeMap::new(), BTreeMap::new());
-        // The last line may be cut.
+        // Stop at the first invalid line, because the last line may be truncated.
         for line in lines.map_while(|line| serde_json::from_str(&line.ok()?).ok()) {
             match line {
                 Line::Incarnation(next) => incarnation = Some(next),

@@ -1,6 +1,8 @@
-//! Finds tasks that this computer submitted to a project but that its master no longer has (M11).
+//! Finds tasks that this computer submitted to a project but that its master no longer has. Their
+//! numbers must not be mistaken for other tasks (guarantee M11).
 //!
-//! A project that is created again has a new master id under the same name.
+//! Tasks are lost when a master is restored from a backup, or when the project is recreated, which
+//! gives it a new master id under the same name.
 
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::Numbering;
@@ -8,12 +10,12 @@ use muster_proto::task_set::TaskSet;
 
 use super::{Part, SubmittedTasks};
 
-/// The tasks that this computer has submitted under one name.
+/// The tasks that this computer has submitted to one project name.
 #[derive(Debug)]
 pub struct SubmitHistory<'a> {
     numbering: &'a Numbering,
     present: SubmittedTasks,
-    /// The tasks of the masters that had the name before, the latest first.
+    /// The tasks of earlier masters with the same name, most recent first.
     former: Vec<SubmittedTasks>,
 }
 
@@ -27,26 +29,27 @@ pub struct UnreportedLosses {
 }
 
 impl<'a> SubmitHistory<'a> {
-    /// Reads the submits to `name`, whose master has issued `numbering`.
+    /// Reads the submits to project `name`. `numbering` lists the task ids that its current master
+    /// has issued.
     ///
     /// # Errors
     /// Fails if a file exists and cannot be read.
     pub fn read(name: &str, numbering: &'a Numbering) -> Result<SubmitHistory<'a>, CommandError> {
         let mut former = SubmittedTasks::of_name(name)?;
-        let present = former
+        let current = former
             .extract_if(.., |index| index.master == numbering.master)
             .next();
-        let present = present.map_or_else(|| SubmittedTasks::read(numbering.master), Ok)?;
+        let current = current.map_or_else(|| SubmittedTasks::read(numbering.master), Ok)?;
         former.retain(|index| !index.parts.is_empty());
         Ok(SubmitHistory {
             numbering,
-            present,
+            present: current,
             former,
         })
     }
 
-    /// Returns the numbers that this computer last received for tasks that the master does not
-    /// have.
+    /// Returns the ids of the lost tasks, except ids that a newer submit from this computer has
+    /// reused.
     ///
     /// After a submit to a recreated project, the former project's tasks are included until their
     /// loss has been reported.
@@ -58,17 +61,17 @@ impl<'a> SubmitHistory<'a> {
             let parts = tasks.parts.values();
             parts.flat_map(|part| tasks.unreported_losses(part, self.numbering))
         });
-        let given = latest.parts.values().map(|part| part.range);
-        given
+        let submitted = latest.parts.values().map(|part| part.range);
+        submitted
             .chain(unreported)
             .flat_map(|range| kept.absent_in(range))
             .collect()
     }
 
-    /// Returns the tasks of a category that the master lacks.
+    /// Returns the lost tasks in `category`.
     pub fn lost_of_category(&self, category: &str) -> TaskSet {
-        let is_meant = |part: &&Part| part.description.category == category;
-        let parts = self.split().0.parts.values().filter(is_meant);
+        let is_in_category = |part: &&Part| part.description.category == category;
+        let parts = self.split().0.parts.values().filter(is_in_category);
         parts.flat_map(|part| part.lost(self.numbering)).collect()
     }
 
@@ -76,9 +79,9 @@ impl<'a> SubmitHistory<'a> {
     pub fn take_unreported_losses(&self) -> UnreportedLosses {
         let take = |tasks: &SubmittedTasks, lost: &mut TaskSet| {
             for part in tasks.parts.values() {
-                let new = tasks.unreported_losses(part, self.numbering);
-                lost.extend(new.iter().copied());
-                tasks.append_reported(part.incarnation, new);
+                let unreported = tasks.unreported_losses(part, self.numbering);
+                lost.extend(unreported.iter().copied());
+                tasks.append_reported(part.incarnation, unreported);
             }
         };
         let (latest, earlier) = self.split();
@@ -90,13 +93,13 @@ impl<'a> SubmitHistory<'a> {
         losses
     }
 
-    /// Notes that the user has learned of the loss of these numbers.
+    /// Records that the loss of these tasks has been reported to the user.
     pub fn note_lost(&self, numbers: &TaskSet) {
         for tasks in self.former.iter().chain([&self.present]) {
             for part in tasks.parts.values() {
                 let lost = tasks.unreported_losses(part, self.numbering).into_iter();
-                let told = lost.flat_map(|range| numbers.present_in(range));
-                tasks.append_reported(part.incarnation, told.collect());
+                let reported = lost.flat_map(|range| numbers.present_in(range));
+                tasks.append_reported(part.incarnation, reported.collect());
             }
         }
     }

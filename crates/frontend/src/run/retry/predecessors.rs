@@ -1,4 +1,4 @@
-//! The predecessors of tasks that are submitted again.
+//! Updates the dependencies of retried tasks to point to the latest retries of their predecessors.
 
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
@@ -10,37 +10,37 @@ use crate::describe::ensemble::TaskDependency;
 use crate::run::delivery::list_tasks;
 use crate::{Client, to_ranges};
 
-/// Makes dependencies name the latest runs of their tasks. The master does not know the pairs in
-/// `later` yet. The `skipped` tasks keep their numbers.
+/// Replaces each task in `dependencies` with its latest retry. `retries` holds retries that the
+/// master does not know about yet. Tasks in `skipped` are not replaced.
 ///
 /// # Errors
 /// Fails if the master cannot be reached.
 pub async fn redirect(
     client: &Client,
     dependencies: Vec<TaskDependency>,
-    mut later: NewNumbers,
+    mut retries: NewNumbers,
     skipped: &TaskSet,
 ) -> Result<Vec<TaskDependency>, CommandError> {
-    let mut open = TaskSet::default();
+    let mut to_look_up = TaskSet::default();
     for dependency in &dependencies {
         match dependency {
-            TaskDependency::Common(common) => open.insert_range((common.first, common.last)),
-            TaskDependency::Each(ranges) => open.extend(ranges.iter().copied()),
+            TaskDependency::Common(common) => to_look_up.insert_range((common.first, common.last)),
+            TaskDependency::Each(ranges) => to_look_up.extend(ranges.iter().copied()),
         }
     }
-    while !open.is_empty() {
-        for record in list_tasks(client, &std::mem::take(&mut open))
+    while !to_look_up.is_empty() {
+        for record in list_tasks(client, &std::mem::take(&mut to_look_up))
             .await?
             .values()
         {
             if let Some(new) = record.retried_as.filter(|new| *new > record.task) {
-                later.entry(record.task).or_insert(new);
-                open.insert(new);
+                retries.entry(record.task).or_insert(new);
+                to_look_up.insert(new);
             }
         }
     }
-    let latest = |mut task: TaskId| {
-        while let Some(new) = later
+    let latest_retry = |mut task: TaskId| {
+        while let Some(new) = retries
             .get(&task)
             .filter(|new| **new > task && !skipped.contains(task))
         {
@@ -51,12 +51,12 @@ pub async fn redirect(
     let mut redirected = Vec::new();
     for dependency in dependencies {
         match dependency {
-            // The failure has happened, whatever a later run does.
+            // Keep a dependency on a failure unchanged, because a retry does not undo that failure.
             TaskDependency::Common(common) if common.kind == DependencyKind::Failed => {
                 redirected.push(TaskDependency::Common(common))
             }
             TaskDependency::Common(common) => {
-                let tasks = tasks_of((common.first, common.last)).map(latest);
+                let tasks = tasks_of((common.first, common.last)).map(latest_retry);
                 let tasks: TaskSet = tasks.map(|task| (task, task)).collect();
                 redirected.extend(tasks.ranges().map(|(first, last)| {
                     TaskDependency::Common(Dependency {
@@ -67,7 +67,7 @@ pub async fn redirect(
                 }));
             }
             TaskDependency::Each(ranges) => {
-                let tasks = ranges.into_iter().flat_map(tasks_of).map(latest);
+                let tasks = ranges.into_iter().flat_map(tasks_of).map(latest_retry);
                 redirected.push(TaskDependency::Each(to_ranges(tasks)));
             }
         }

@@ -1,4 +1,5 @@
-//! Reads the files of a submit again, in its directory, for some of its tasks.
+//! Rebuilds some tasks of an earlier submit for a retry, reading their input files again in the
+//! submit's original directory.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -21,16 +22,17 @@ use crate::records::remembered_submits::RememberedSubmit;
 use crate::records::submitted_tasks::{RunPart, SubmittedTasks};
 use crate::run::{Repeat, Run, RunEvent, RunObserver, RunPlan, RunPolicy};
 
-/// What is sent again of a submit's tasks.
+/// What a retry sends to the master.
 #[derive(Clone, Copy, Debug)]
 pub enum Reading<'a> {
-    /// Only the files, for tasks that the master has kept.
+    /// Only the input files, for tasks that the master still has.
     Files,
-    /// New tasks.
+    /// Complete new tasks.
     Tasks {
-        /// The new numbers of other tasks, which the master does not know yet.
+        /// The new numbers of tasks that were already resubmitted, which the master does not know
+        /// yet.
         replaced: &'a NewNumbers,
-        /// The options that the new tasks get.
+        /// The option changes for the new tasks.
         changes: OptionChanges,
     },
 }
@@ -48,11 +50,11 @@ impl Retry<'_> {
         tasks: &[&TaskRecord],
         reading: Reading<'_>,
     ) -> Result<NewNumbers, CommandError> {
-        let (here, directory) = (env::current_dir(), local_path(&submit.directory));
+        let (previous_dir, directory) = (env::current_dir(), local_path(&submit.directory));
         env::set_current_dir(&directory).map_err(|source| FileError::new(&directory, source))?;
         let sent = self.read_here(submit, tasks, reading);
-        // The directory may be gone. Nothing that follows needs it then.
-        here.and_then(env::set_current_dir).ok();
+        // Ignore errors: if the previous directory is gone, nothing that follows needs it.
+        previous_dir.and_then(env::set_current_dir).ok();
         sent
     }
 
@@ -75,42 +77,43 @@ impl Retry<'_> {
                 &self.superseded,
             );
             ensemble.wait_for(self.runtime.block_on(latest)?)?;
-            // This retry may have submitted predecessors.
+            // Reload the index, because this retry may just have resubmitted predecessors.
             records.submitted = SubmittedTasks::read(self.client.master_id())?;
             ensemble.skip_predecessors(self.superseded.clone());
             ensemble.find_passed_files(self.client, &mut records)?;
             ensemble.find_saved_files()?;
         }
-        let again = select_rows(ensemble, submit, tasks, table, self.command);
-        if again.is_empty() {
+        let selected_tasks = select_rows(ensemble, submit, tasks, table, self.command);
+        if selected_tasks.is_empty() {
             return Ok(NewNumbers::new());
         }
         let run = records
             .submitted
-            .place_in_run(self.client, again[0])
+            .place_in_run(self.client, selected_tasks[0])
             .map(|(run, _)| self.read_now(run));
         let is_amendment = matches!(reading, Reading::Files);
         plan.repeat = Some(Repeat {
             run,
-            tasks: again.clone(),
+            tasks: selected_tasks.clone(),
             is_amendment,
         });
         let sent = self
             .runtime
-            .block_on(self.send(plan, &again, is_amendment))?;
+            .block_on(self.send(plan, &selected_tasks, is_amendment))?;
         if let Some(warning) =
-            run.and_then(|part| warn_of_mixed_inputs(records.state(), part, again.len()))
+            run.and_then(|part| warn_of_mixed_inputs(records.state(), part, selected_tasks.len()))
         {
             self.command.warn(warning);
         }
         if !self.client.stores_submits() {
-            records.submitted.note_retried(self.client, &again)?;
+            records.submitted.note_retried(self.client, &selected_tasks)?;
         }
         Ok(sent)
     }
 
-    /// Sends the rows that repeat `tasks`, or only their files. Returns the tasks whose files could be
-    /// read, each with its new number or else its own.
+    /// Submits the plan that repeats `tasks`, or uploads only its files if `is_amendment` is set.
+    /// Returns the tasks whose files could be read, each with its new number, or its old one if it
+    /// has none.
     async fn send(
         &self,
         plan: RunPlan,
@@ -152,19 +155,20 @@ impl Retry<'_> {
     }
 }
 
-/// Returns a warning if the `retried` tasks get another version of a shared input than the rest of
-/// their run (U2).
-fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried: usize) -> Option<String> {
+/// Returns a warning if the `retried_count` tasks get a different version of a shared input than the rest
+/// of their run, so that outdated results do not go unnoticed (guarantee U2).
+fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried_count: usize) -> Option<String> {
     let run = RecordedRun::read(state, part.run).ok()??;
-    // A resume has skipped tasks that its record does not list.
-    if run.start.is_single || run.planned.len() <= retried && !run.start.is_resume {
+    // No warning is needed if all tasks are retried. That cannot be known for a resumed run, whose
+    // record omits the skipped tasks.
+    if run.start.is_single || run.planned.len() <= retried_count && !run.start.is_resume {
         return None;
     }
-    let ((before, _), (now, _)) = (run.shared.get(&None)?, run.shared.get(&part.read_at)?);
-    let (_, changed) = before.inputs.iter().find(|(name, old)| {
-        // The tasks' own results may have changed a directory.
+    let ((original, _), (current, _)) = (run.shared.get(&None)?, run.shared.get(&part.read_at)?);
+    let (_, changed) = original.inputs.iter().find(|(name, old)| {
+        // Ignore directories, which the tasks' own results may have changed.
         !run.directories.contains_key(&old.fingerprint)
-            && now
+            && current
                 .inputs
                 .get(*name)
                 .is_some_and(|new| new.fingerprint != old.fingerprint)
@@ -176,7 +180,8 @@ fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried: usize) -> Option<S
     ))
 }
 
-/// Finds the repeated tasks whose inputs can be read, and names the others by their old numbers.
+/// An observer that tracks which retried tasks have readable inputs, and reports the others by
+/// their old numbers.
 struct ReadableTasks<'a> {
     command: &'a dyn RetryCommand,
     tasks: &'a [TaskId],
@@ -210,21 +215,23 @@ fn select_rows(
     table: Option<u64>,
     command: &dyn RetryCommand,
 ) -> Vec<TaskId> {
-    // The new tasks join their submit, and share its limits.
+    // Add the new tasks to the original submit, so that they share its limits.
     if let Some(key) = submit.key {
         ensemble.join_submit(key);
     }
     let has_other_table = (submit.is_run || submit.table.is_some()) && submit.table != table;
     let values = ensemble.parse_placeholders("{}");
-    let (mut left, mut rows, mut has_named_file) = (Vec::new(), Vec::new(), false);
+    let (mut selected_tasks, mut rows, mut has_reported_missing) = (Vec::new(), Vec::new(), false);
     let mut files = InputFiles::with_hash_cache();
     for record in tasks {
-        let is_same = |row: &u64| {
+        let matches_task = |row: &u64| {
             if record.is_partial {
-                // Without the pipe that its arguments came from, a submit has at most one row.
+                // Require more than one row: if the arguments came from a pipe, which is gone now,
+                // the rebuilt submit has at most one.
                 return ensemble.task_count() > 1 && submit.table == table;
             }
-            // In a table that has changed, only a command with all values of a row identifies it.
+            // If the table has changed, accept the row only if the recorded command contains all of
+            // its values.
             let is_in_command = |value| record.command.iter().any(|word| word.contains(value));
             record.has_command(&ensemble.command_of(*row))
                 && (!has_other_table
@@ -236,11 +243,11 @@ fn select_rows(
         let row = submit
             .row(record.task)
             .filter(|row| *row < ensemble.task_count());
-        let Some(row) = row.filter(|row| submit.map.is_some() || is_same(row)) else {
+        let Some(row) = row.filter(|row| submit.map.is_some() || matches_task(row)) else {
             continue;
         };
         match find_lacking_input(ensemble, row, record, &mut files) {
-            Some(name) if !std::mem::replace(&mut has_named_file, true) => {
+            Some(name) if !std::mem::replace(&mut has_reported_missing, true) => {
                 command.note(&format!(
                     "{}: its input {} no longer exists here, so none of its input files is read \
                      again",
@@ -250,39 +257,39 @@ fn select_rows(
             }
             Some(_) => {}
             None => {
-                left.push(record.task);
+                selected_tasks.push(record.task);
                 rows.push(row);
             }
         }
     }
     ensemble.select(rows);
-    left
+    selected_tasks
 }
 
-/// Returns an input that the task of `row` would lack although its command names it: a word whose
-/// file is gone counts as plain text.
+/// Returns an input of the original task that no longer exists locally. The rebuilt task would
+/// silently lack it, because an argument that names no file is treated as plain text.
 fn find_lacking_input<'a>(
     ensemble: &Ensemble,
     row: u64,
     record: &'a TaskRecord,
     files: &mut InputFiles,
 ) -> Option<&'a String> {
-    let is_gone = |name: &&String| {
-        let top = name.split('/').next().unwrap_or(name);
+    let is_missing = |name: &&String| {
+        let first_component = name.split('/').next().unwrap_or(name);
         let is_named = |path: &str| record.command.iter().any(|word| word.contains(path));
-        [top, name]
+        [first_component, name]
             .iter()
             .any(|path| is_named(path) && !local_path(path).exists())
     };
-    let mut gone = record.inputs.iter().filter(is_gone).peekable();
-    gone.peek()?;
-    // An option may give the missing name to another file. Errors in that file are reported when
-    // the task is submitted.
+    let mut missing = record.inputs.iter().filter(is_missing).peekable();
+    missing.peek()?;
+    // Check the rebuilt inputs too, because an option may supply another file under that name.
+    // Errors in that file are reported when the task is submitted.
     let (template, tasks) = (
         ensemble.template(files).ok()?,
         ensemble.tasks(files, row..row + 1).ok()?,
     );
-    let own = tasks.value.iter().flat_map(|task| &task.inputs);
-    let inputs = own.chain(&template.value.inputs);
-    gone.find(|name| !inputs.clone().any(|input| input.name.to_string() == **name))
+    let task_inputs = tasks.value.iter().flat_map(|task| &task.inputs);
+    let inputs = task_inputs.chain(&template.value.inputs);
+    missing.find(|name| !inputs.clone().any(|input| input.name.to_string() == **name))
 }

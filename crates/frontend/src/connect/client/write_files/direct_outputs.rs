@@ -1,4 +1,5 @@
-//! Moves outputs that a local worker left in the command's own directory to their destinations.
+//! Moves direct outputs to their destinations. A direct output is a file that a local worker left
+//! in the command's temporary directory instead of sending it to the master.
 //!
 //! A file is renamed only if the result is the same as creating the file at its destination.
 //! Otherwise it is copied, so that it inherits the directory's group and access control list.
@@ -25,24 +26,24 @@ impl DownloadDir {
         file: &ResultFile,
         source: &Path,
     ) -> io::Result<Option<TempFile>> {
-        let Ok(opened) = File::open(source) else {
+        let Ok(source_file) = File::open(source) else {
             return Ok(None);
         };
-        let found = opened.metadata()?;
-        if found.len() != file.bytes() {
+        let metadata = source_file.metadata()?;
+        if metadata.len() != file.bytes() {
             return Ok(None);
         }
         let (dir, name) = self.locate(&file.target.name)?;
         let temp_name = random_name();
-        if !has_new_file_attributes(&opened, found.gid(), &dir)?
+        if !has_new_file_attributes(&source_file, metadata.gid(), &dir)?
             || renameat(CWD, source, &dir, &temp_name).is_err()
         {
-            return self.copy_direct(file, opened, source);
+            return self.copy_direct(file, source_file, source);
         }
-        let moved = TempFile {
+        let temp_file = TempFile {
             dir: dir.into(),
             durability: self.durability,
-            file: opened,
+            file: source_file,
             temp_name,
             is_renamed: false.into(),
             is_flushed: false,
@@ -56,22 +57,22 @@ impl DownloadDir {
             places: Arc::clone(&self.places),
             path: self.path.join(path_of(&file.target.name)),
         };
-        let usual = if file.target.executable { 0o777 } else { 0o666 } & !*UMASK;
-        if found.mode() & 0o7777 != usual {
-            rustix::fs::fchmod(&moved.file, Mode::from_raw_mode(usual))?;
+        let default_mode = if file.target.executable { 0o777 } else { 0o666 } & !*UMASK;
+        if metadata.mode() & 0o7777 != default_mode {
+            rustix::fs::fchmod(&temp_file.file, Mode::from_raw_mode(default_mode))?;
         }
-        moved.complete().map(Some)
+        temp_file.complete().map(Some)
     }
 
     fn copy_direct(
         &self,
         file: &ResultFile,
-        mut opened: File,
+        mut source_file: File,
         source: &Path,
     ) -> io::Result<Option<TempFile>> {
         let mut copy = self.create_file(file)?;
         let mut chunk = Vec::with_capacity(BUFFER_BYTES);
-        while (&mut opened)
+        while (&mut source_file)
             .take(BUFFER_BYTES as u64)
             .read_to_end(&mut chunk)?
             > 0
@@ -94,24 +95,24 @@ impl TempFile {
     }
 }
 
-/// Whether a file of the group `gid` has the group and the extended attributes of one that is
-/// created in `dir`.
+/// Returns whether `file`, whose group is `gid`, has the same group and extended attributes as a
+/// file newly created in `dir`.
 fn has_new_file_attributes(file: &File, gid: u32, dir: &OwnedFd) -> io::Result<bool> {
-    let found = rustix::fs::fstat(dir)?;
-    let inherits_group = Mode::from_raw_mode(found.st_mode).contains(Mode::SGID);
+    let dir_stat = rustix::fs::fstat(dir)?;
+    let inherits_group = Mode::from_raw_mode(dir_stat.st_mode).contains(Mode::SGID);
     let new_gid = if inherits_group {
-        found.st_gid
+        dir_stat.st_gid
     } else {
         rustix::process::getegid().as_raw()
     };
     let is_absent = |error| matches!(error, Errno::NODATA | Errno::OPNOTSUPP);
     let default_acl = rustix::fs::fgetxattr(dir, "system.posix_acl_default", &mut [0_u8; 0]);
     let mut names = [0_u8; 64];
-    // SELinux labels each file.
-    let is_plain = rustix::fs::flistxattr(file, &mut names).map_or_else(is_absent, |length| {
+    // Ignore the SELinux label, which every file has.
+    let has_no_xattrs = rustix::fs::flistxattr(file, &mut names).map_or_else(is_absent, |length| {
         matches!(&names[..length], b"" | b"security.selinux\0")
     });
-    Ok(gid == new_gid && default_acl.is_err_and(is_absent) && is_plain)
+    Ok(gid == new_gid && default_acl.is_err_and(is_absent) && has_no_xattrs)
 }
 
 static UMASK: LazyLock<u32> = LazyLock::new(|| crate::describe::in_place::umask().into());

@@ -1,5 +1,6 @@
-//! Tests writing a result when an unexpected entry already has its name. A protected directory tree
-//! must not change. `crates/testkit/hostile-cases.md` lists the cases.
+//! Tests downloading a result when a symbolic link, pipe, device or directory is already at its
+//! path. A protected directory tree outside the results must never change.
+//! `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
@@ -11,14 +12,15 @@ use rustix::fs::{FileType, mkfifoat, mknodat};
 
 use super::*;
 
-/// A case: its name, what it creates in the directory of results, the result's name, and what is expected.
+/// A test case: its name, a function that prepares the results directory, the result's file name,
+/// and the expected behaviour.
 type Case = (&'static str, fn(&Path, &Path), &'static str, Expected);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expected {
     /// A new file is written.
     Written,
-    /// The result is written where the user's link leads, and the link stays.
+    /// The result is written to the target of the user's symbolic link, and the link is kept.
     Followed,
     /// The result is refused, and the directory is unchanged.
     Refused,
@@ -27,7 +29,7 @@ enum Expected {
 #[test]
 fn a_result_is_placed_under_its_own_name_or_not_at_all() {
     let cases: Vec<Case> = [links(), others(), ways()].concat();
-    for &(case, plant, name, expected) in &cases {
+    for &(case, set_up, name, expected) in &cases {
         if case.ends_with("device") && !require_root(case) {
             continue;
         }
@@ -35,13 +37,13 @@ fn a_result_is_placed_under_its_own_name_or_not_at_all() {
         let protected = ProtectedTree::create(&dir.path().join("protected"));
         let results = dir.path().join("results");
         fs::create_dir(&results).expect("a directory");
-        plant(&results, protected.path());
-        let before = names(&results);
+        set_up(&results, protected.path());
+        let paths_before = names(&results);
         let target = results.join(name);
         match place(&results, name) {
             Ok(result) if expected == Expected::Followed => {
                 assert_eq!(result, WriteResult::Written, "{case}");
-                assert_eq!(names(&results), before, "{case}: the link stays");
+                assert_eq!(names(&results), paths_before, "{case}: the link stays");
                 assert_eq!(fs::read(&target).expect("a file"), RESULT, "{case}");
             }
             Ok(result) => {
@@ -50,14 +52,14 @@ fn a_result_is_placed_under_its_own_name_or_not_at_all() {
                     (WriteResult::Written, Expected::Written),
                     "{case}"
                 );
-                let found = fs::symlink_metadata(&target).expect("a file");
-                assert!(found.is_file() && found.nlink() == 1, "{case}");
-                assert_eq!(found.mode() & 0o7022, 0, "{case}: no unexpected permission");
+                let metadata = fs::symlink_metadata(&target).expect("a file");
+                assert!(metadata.is_file() && metadata.nlink() == 1, "{case}");
+                assert_eq!(metadata.mode() & 0o7022, 0, "{case}: no unexpected permission");
                 assert_eq!(fs::read(&target).expect("a file"), RESULT, "{case}");
             }
             Err(error) => {
                 assert_eq!(expected, Expected::Refused, "{case}: {error}");
-                assert_eq!(names(&results), before, "{case}: nothing is left");
+                assert_eq!(names(&results), paths_before, "{case}: nothing is left");
             }
         }
         protected.assert_untouched(case);
@@ -208,7 +210,7 @@ fn ways() -> Vec<Case> {
     ]
 }
 
-/// Cases about temporary files.
+/// Names of the cases that `check_temp_files` covers, in order.
 const TEMP_FILE_CASES: [&str; 3] = [
     "client/wrong-contents-over-a-link",
     "client/way-turned-while-written",
@@ -227,8 +229,8 @@ fn check_temp_files() {
         .expect("a temporary file");
     symlink("elsewhere", results.join("d/out")).expect("a link");
     file.write(b"forged").expect("written");
-    let ended = file.finish(digest(RESULT)).expect("finished");
-    assert_eq!(ended, WriteResult::DigestMismatch);
+    let write_result = file.finish(digest(RESULT)).expect("finished");
+    assert_eq!(write_result, WriteResult::DigestMismatch);
     assert!(
         results.join("d/out").is_symlink(),
         "what was there is there"
@@ -249,16 +251,16 @@ fn check_temp_files() {
     protected.assert_untouched(TEMP_FILE_CASES[1]);
 
     let files =
-        [false; 8].map(|program| root.create_file(&result("out", program)).expect("a file"));
+        [false; 8].map(|is_executable| root.create_file(&result("out", is_executable)).expect("a file"));
     let mut names: Vec<&str> = files.iter().map(|file| file.temp_name.as_str()).collect();
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), 8);
-    let number = process::id().to_string();
+    let pid = process::id().to_string();
     assert!(
         names
             .iter()
-            .all(|name| !name.contains(&format!("-{number}-"))),
+            .all(|name| !name.contains(&format!("-{pid}-"))),
         "{names:?}"
     );
     protected.assert_untouched(TEMP_FILE_CASES[2]);
@@ -284,7 +286,7 @@ fn digest(bytes: &[u8]) -> Digest {
     Digest(*blake3::hash(bytes).as_bytes())
 }
 
-/// All names below a directory.
+/// Lists all paths below `dir`, sorted.
 fn names(dir: &Path) -> Vec<String> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir).expect("a directory") {

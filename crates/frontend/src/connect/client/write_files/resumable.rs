@@ -1,7 +1,8 @@
-//! Lets a later command continue the download of a large file (X3).
+//! Lets a later command resume the interrupted download of a large file (guarantee X3).
 //!
-//! The file's temporary name depends on its name and contents. A lock keeps two commands apart, and
-//! the digest of the whole file also covers the bytes that were found.
+//! The temporary name is derived from the file's name and digest, so the next command finds it. A
+//! file lock prevents concurrent writers. The final digest check also covers the bytes from the
+//! earlier download.
 
 use std::fs::File;
 use std::io;
@@ -12,8 +13,9 @@ use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags, flock, openat, statat, u
 use super::{DownloadDir, ResultFile, TempFile, WrittenContents};
 
 impl DownloadDir {
-    /// Creates a temporary file like [`DownloadDir::create_file`], or takes over the file of an
-    /// interrupted download. Without locks, no later command can continue it.
+    /// Like [`DownloadDir::create_file`], but continues the partial file of an interrupted download
+    /// if there is one. If locking fails, returns an ordinary temporary file, which cannot be
+    /// resumed.
     pub(crate) fn resume_file(&self, file: &ResultFile) -> io::Result<TempFile> {
         let mut temp = self.create_file(file)?;
         let name = format!(
@@ -21,11 +23,11 @@ impl DownloadDir {
             &blake3::keyed_hash(&file.digest().0, temp.name.as_encoded_bytes()).to_hex()[..16]
         );
         if try_lock(&temp.file)
-            && let Some(earlier) = open_unused(&temp.dir, &name, file, temp.file.metadata()?.uid())
+            && let Some(partial_file) = open_unused(&temp.dir, &name, file, temp.file.metadata()?.uid())
         {
             let mut hasher = Box::<blake3::Hasher>::default();
-            temp.bytes = hasher.update_reader(&earlier)?.count();
-            (temp.file, temp.contents) = (earlier, WrittenContents::Hashed(hasher));
+            temp.bytes = hasher.update_reader(&partial_file)?.count();
+            (temp.file, temp.contents) = (partial_file, WrittenContents::Hashed(hasher));
         } else {
             return Ok(temp);
         }
@@ -39,9 +41,10 @@ impl DownloadDir {
     }
 }
 
-/// Creates or opens, and locks, this user's temporary file, unless another command is writing it.
-fn open_unused(dir: &File, name: &str, wanted: &ResultFile, owner: u32) -> Option<File> {
-    let mode = Mode::from_raw_mode(if wanted.target.executable {
+/// Opens or creates the partial file, and locks it. Returns `None` if another command holds the
+/// lock, or the file is too long or not a regular file of `owner`.
+fn open_unused(dir: &File, name: &str, result: &ResultFile, owner: u32) -> Option<File> {
+    let mode = Mode::from_raw_mode(if result.target.executable {
         0o777
     } else {
         0o666
@@ -49,11 +52,12 @@ fn open_unused(dir: &File, name: &str, wanted: &ResultFile, owner: u32) -> Optio
     let flags =
         OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = Some(File::from(openat(dir, name, flags, mode).ok()?)).filter(try_lock)?;
-    let found = file.metadata().ok()?;
-    // The previous writer may have published the file just before releasing the lock.
-    let has_name = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?.st_ino == found.ino();
-    let is_own = found.is_file() && found.nlink() == 1 && found.uid() == owner;
-    (has_name && is_own && found.len() <= wanted.bytes()).then_some(file)
+    let metadata = file.metadata().ok()?;
+    // Check that the name still refers to this file, because the previous writer may have renamed
+    // it just before releasing the lock.
+    let is_same_file = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?.st_ino == metadata.ino();
+    let is_users_file = metadata.is_file() && metadata.nlink() == 1 && metadata.uid() == owner;
+    (is_same_file && is_users_file && metadata.len() <= result.bytes()).then_some(file)
 }
 
 fn try_lock(file: &File) -> bool {

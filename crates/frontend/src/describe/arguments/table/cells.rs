@@ -4,10 +4,10 @@ use super::layout::Layout;
 use super::records::Record;
 use super::{Cells, TableDoubt};
 
-/// The kind of a value. A later kind is less likely to be the name of a column.
+/// The kind of a cell value, ordered from most to least likely to be a column name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ValueKind {
-    /// Nothing, or a mark such as `NA`.
+    /// An empty cell, or a marker such as `NA`.
     Missing,
     Word,
     /// A word with digits, such as `S12`.
@@ -38,10 +38,10 @@ impl ValueKind {
 }
 
 /// Returns the lowest kind among a column's values, ignoring missing values.
-pub(super) fn column_kind(rows: &[Record], at: usize) -> ValueKind {
-    let kinds = rows.iter().map(|row| ValueKind::of(row.text(at)));
-    let least = kinds.filter(|kind| *kind != ValueKind::Missing).min();
-    least.unwrap_or(ValueKind::Missing)
+pub(super) fn column_kind(rows: &[Record], column: usize) -> ValueKind {
+    let kinds = rows.iter().map(|row| ValueKind::of(row.text(column)));
+    let lowest_kind = kinds.filter(|kind| *kind != ValueKind::Missing).min();
+    lowest_kind.unwrap_or(ValueKind::Missing)
 }
 
 /// Parses a number with a decimal point or a decimal comma.
@@ -51,7 +51,7 @@ fn parse_number(text: &str) -> Option<f64> {
     is_plain.then(|| text.replacen(',', ".", 1).parse().ok())?
 }
 
-/// Whether a text is a whole number in groups of three digits, with one of `marks` between them.
+/// Returns whether `text` is an integer with one of `marks` as its thousands separator.
 fn has_thousands(text: &str, marks: &[char]) -> bool {
     let groups: Vec<&str> = text.trim_start_matches(['-', '+']).split(marks).collect();
     let is_digits = |group: &&str| group.bytes().all(|byte| byte.is_ascii_digit());
@@ -63,18 +63,18 @@ fn has_thousands(text: &str, marks: &[char]) -> bool {
         && groups.iter().all(is_digits)
 }
 
-/// Returns a number such as `1.250,75` or `0,5` as `1250.75` or `0.5`; `None` for other texts.
+/// Converts `1.250,75` to `1250.75` and `0,5` to `0.5`. Returns `None` if `text` is not a number.
 fn with_decimal_point(text: &str) -> Option<String> {
-    let (whole, _) = text.split_once(',').unwrap_or((text, ""));
-    let plain = if has_thousands(whole, &THOUSANDS_MARKS) {
-        whole.replace(THOUSANDS_MARKS, "") + &text[whole.len()..]
+    let (integer_part, _) = text.split_once(',').unwrap_or((text, ""));
+    let plain = if has_thousands(integer_part, &THOUSANDS_MARKS) {
+        integer_part.replace(THOUSANDS_MARKS, "") + &text[integer_part.len()..]
     } else {
         text.to_owned()
     };
     parse_number(&plain).map(|_| plain.replace(',', "."))
 }
 
-/// Writes the decimal commas of a table as points. Returns a doubt if they could be something else.
+/// Replaces decimal commas with points. Returns a warning if the commas might not be decimal marks.
 ///
 /// # Errors
 /// Fails if a comma or point in a number could be a thousands separator.
@@ -84,46 +84,47 @@ pub(super) fn convert_decimal_commas(
 ) -> Result<Option<TableDoubt>, TableDoubt> {
     const REMEDY: &str = "--decimal-comma converts such numbers, and --verbatim keeps them";
     let separator = layout.separator.text().to_owned();
-    let is_declared = cells == Cells::DecimalComma;
-    let is_certain = is_declared || separator == ";";
+    let is_requested = cells == Cells::DecimalComma;
+    let is_certain = is_requested || separator == ";";
     if !is_certain && !["\t", "|"].contains(&separator.as_str()) {
         return Ok(None);
     }
-    let mut doubt = None;
-    for at in 0..layout.width {
-        let values = || layout.rows.iter().map(|row| (row.line, row.text(at)));
+    let mut ambiguity = None;
+    for column in 0..layout.width {
+        let values = || layout.rows.iter().map(|row| (row.line, row.text(column)));
         let is_decimal = |text: &str| text.contains(',') && with_decimal_point(text).is_some();
         let first = values().find(|(_, text)| is_decimal(text));
-        // Beside a list such as `1,2,3`, the value `1,2` is a list too.
+        // Leave a column alone if it contains a list such as `1,2,3`, because then `1,2` is a list
+        // too.
         let is_list = |text: &str| {
             text.contains(',')
                 && !is_decimal(text)
                 && text.split(',').all(|part| parse_number(part).is_some())
         };
-        if !is_declared && (first.is_none() || values().any(|(_, text)| is_list(text))) {
+        if !is_requested && (first.is_none() || values().any(|(_, text)| is_list(text))) {
             continue;
         }
         let may_have_thousands = |(_, text): &(u64, &str)| {
-            let (whole, _) = text.split_once(',').unwrap_or((text, ""));
-            has_thousands(whole, &THOUSANDS_MARKS) || !is_certain && has_thousands(text, &[','])
+            let (integer_part, _) = text.split_once(',').unwrap_or((text, ""));
+            has_thousands(integer_part, &THOUSANDS_MARKS) || !is_certain && has_thousands(text, &[','])
         };
-        if let Some((line, text)) = values().find(may_have_thousands).filter(|_| !is_declared) {
+        if let Some((line, text)) = values().find(may_have_thousands).filter(|_| !is_requested) {
             let cause = format!("a comma or point in {text:?} may separate thousands");
             return Err(TableDoubt::new(line, cause, REMEDY));
         }
-        if let Some((line, text)) = first.filter(|_| !is_certain && doubt.is_none()) {
+        if let Some((line, text)) = first.filter(|_| !is_certain && ambiguity.is_none()) {
             let cause = format!("{text:?} is taken as {}", text.replace(',', "."));
-            doubt = Some(TableDoubt::new(line, cause, REMEDY));
+            ambiguity = Some(TableDoubt::new(line, cause, REMEDY));
         }
         for field in layout
             .rows
             .iter_mut()
-            .filter_map(|row| row.fields.get_mut(at))
+            .filter_map(|row| row.fields.get_mut(column))
         {
             field.text = with_decimal_point(&field.text).unwrap_or(std::mem::take(&mut field.text));
         }
     }
-    Ok(doubt)
+    Ok(ambiguity)
 }
 
 /// Finds a row that is probably not data: a section heading, a first row with units, or a last row
@@ -141,7 +142,7 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableDoubt> {
         "suma",
     ];
     let numeric_columns = |rows: &[Record]| {
-        let columns = (0..layout.width).filter(|at| column_kind(rows, *at) == ValueKind::Number);
+        let columns = (0..layout.width).filter(|column| column_kind(rows, *column) == ValueKind::Number);
         Vec::from_iter(columns.filter(|_| rows.len() > 1))
     };
     let is_heading = |row: &&Record| {
@@ -152,12 +153,12 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableDoubt> {
         let cause = "this row seems to begin another section of the file";
         return Some(TableDoubt::new(row.line, cause, REMEDY));
     }
-    let (first, below) = layout.rows.split_first()?;
-    let numeric = numeric_columns(below);
-    let is_unit = |at: usize| {
-        let text = first.text(at);
+    let (first, rows_below) = layout.rows.split_first()?;
+    let numeric = numeric_columns(rows_below);
+    let is_unit = |column: usize| {
+        let text = first.text(column);
         let is_marked = text == "-" || text.starts_with(['[', '(']);
-        if numeric.contains(&at) {
+        if numeric.contains(&column) {
             is_marked
                 || ValueKind::of(text) != ValueKind::Number
                     && numeric.len() < layout.width
@@ -173,26 +174,26 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableDoubt> {
             REMEDY,
         ));
     }
-    let (last, above) = layout.rows.split_last()?;
+    let (last, rows_above) = layout.rows.split_last()?;
     let is_label =
-        |at| TOTALS.contains(&last.text(at).trim_end_matches(':').to_lowercase().as_str());
-    let is_sum = |at: &usize| {
-        let sum: f64 = above
+        |column| TOTALS.contains(&last.text(column).trim_end_matches(':').to_lowercase().as_str());
+    let is_sum = |column: &usize| {
+        let sum: f64 = rows_above
             .iter()
-            .filter_map(|row| parse_number(row.text(*at)))
+            .filter_map(|row| parse_number(row.text(*column)))
             .sum();
-        parse_number(last.text(*at)).is_some_and(|total| (sum - total).abs() <= 1e-3 * sum.abs())
+        parse_number(last.text(*column)).is_some_and(|total| (sum - total).abs() <= 1e-3 * sum.abs())
     };
-    let is_total = (0..layout.width).any(is_label) && numeric_columns(above).iter().any(is_sum);
+    let is_total = (0..layout.width).any(is_label) && numeric_columns(rows_above).iter().any(is_sum);
     is_total.then(|| TableDoubt::new(last.line, "this row seems to have totals", REMEDY))
 }
 
 /// Finds the first value that a program would read differently than a person does. The value is not
 /// changed.
 pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableDoubt> {
-    let fault = |text: &str| {
-        let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
-        if has_thousands(whole, &[',']) && parse_number(decimals).is_some() {
+    let problem = |text: &str| {
+        let (integer_part, decimals) = text.split_once('.').unwrap_or((text, ""));
+        if has_thousands(integer_part, &[',']) && parse_number(decimals).is_some() {
             Some("has commas between thousands")
         } else if text.is_ascii() {
             None
@@ -201,17 +202,17 @@ pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableDoubt> {
         } else if text.contains(['\u{a0}', '\u{202f}']) {
             Some("has a no-break space")
         } else {
-            let is_wide =
+            let is_full_width =
                 |character: char| ('０'..='９').contains(&character) || "．－".contains(character);
-            text.chars().all(is_wide).then_some("has full-width digits")
+            text.chars().all(is_full_width).then_some("has full-width digits")
         }
     };
     layout.rows.iter().find_map(|row| {
-        let (text, fault) = row
+        let (text, problem) = row
             .fields
             .iter()
-            .find_map(|field| Some((&field.text, fault(&field.text)?)))?;
-        let cause = format!("{text:?} {fault}, and reaches the program as it is");
+            .find_map(|field| Some((&field.text, problem(&field.text)?)))?;
+        let cause = format!("{text:?} {problem}, and reaches the program as it is");
         Some(TableDoubt::new(
             row.line,
             cause,

@@ -1,4 +1,4 @@
-//! Chooses the separator of a table, its titles and its header.
+//! Detects a table's separator, its header, and any title rows above the header.
 //!
 //! The table is parsed with each candidate separator. The best candidate gives rows of equal width
 //! and a row with the column names that the command uses. If the command uses no names, the types
@@ -8,7 +8,7 @@ use super::cells::{ValueKind, column_kind};
 use super::records::{Record, Separator, read_records};
 use super::{HeaderPlace, TableDoubt, TableOptions};
 
-/// The use of a table.
+/// What a table is read for.
 #[derive(Clone, Copy)]
 pub(super) enum Purpose<'a> {
     /// The rows fill a command whose placeholders have these names and positions.
@@ -20,7 +20,7 @@ pub(super) enum Purpose<'a> {
 /// One interpretation of a table.
 pub(super) struct Layout {
     pub separator: Separator,
-    /// The rows above the table.
+    /// The title rows above the header, which are skipped.
     titles: Vec<Record>,
     pub header: Option<Record>,
     pub rows: Vec<Record>,
@@ -36,64 +36,64 @@ pub(super) fn find(
     options: &TableOptions,
     purpose: Purpose<'_>,
 ) -> Option<(Layout, Vec<TableDoubt>)> {
-    let (text, marked) = strip_frame(text);
+    let (text, declared_separator) = strip_frame(text);
     let read = |separator| Layout::read(&text, separator, options.header, purpose);
-    let given = options.separator.clone().map(|given| match given.text() {
+    let user_separator = options.separator.clone().map(|user_separator| match user_separator.text() {
         " " | " +" | r"\s+" => Separator::Blanks,
-        _ => Separator::Given(given),
+        _ => Separator::Given(user_separator),
     });
-    let mut doubts = Vec::new();
-    let mut layout = match given.or(marked) {
+    let mut ambiguities = Vec::new();
+    let mut layout = match user_separator.or(declared_separator) {
         Some(separator) => read(separator)?,
         None => {
-            let present = ['\t', ';', ',', '|'].into_iter();
-            let present =
-                present.filter(|separator| *separator == ',' || text.contains(*separator));
-            let readings = present.filter_map(|separator| read(Separator::of(separator)));
+            let separators = ['\t', ';', ',', '|'].into_iter();
+            let separators =
+                separators.filter(|separator| *separator == ',' || text.contains(*separator));
+            let candidates = separators.filter_map(|separator| read(Separator::of(separator)));
             // A table without any separator is treated as comma-separated with one column.
-            let readings = readings
+            let candidates = candidates
                 .filter(|layout| layout.width > 1 || layout.separator.text() == ",")
                 .collect();
-            choose(readings, || read(Separator::Blanks), purpose, &mut doubts)?
+            choose(candidates, || read(Separator::Blanks), purpose, &mut ambiguities)?
         }
     };
     if options.header == HeaderPlace::Unknown {
-        doubts.extend(layout.describe_titles());
+        ambiguities.extend(layout.describe_titles());
         if !layout.has_used_name {
-            let doubt = layout.decide_on_header();
-            doubts.extend(doubt.filter(|_| matches!(purpose, Purpose::Arguments(_))));
+            let ambiguity = layout.decide_on_header();
+            ambiguities.extend(ambiguity.filter(|_| matches!(purpose, Purpose::Arguments(_))));
         }
     }
-    Some((layout, doubts))
+    Some((layout, ambiguities))
 }
 
 /// Chooses among the layouts with single-character separators and the whitespace-separated layout.
 fn choose(
-    mut readings: Vec<Layout>,
+    mut candidates: Vec<Layout>,
     read_blanks: impl FnOnce() -> Option<Layout>,
     purpose: Purpose<'_>,
-    doubts: &mut Vec<TableDoubt>,
+    ambiguities: &mut Vec<TableDoubt>,
 ) -> Option<Layout> {
-    // The sort is stable, so the order of the separators decides among equals.
-    readings.sort_by_key(|layout| std::cmp::Reverse(layout.rank()));
-    let mut readings = readings.into_iter();
-    let best = readings.next()?;
-    let mut rival = readings.find(|layout| layout.width > 1 && layout.rank() == best.rank());
+    // The sort is stable, so ties go to the separator that was tried first.
+    candidates.sort_by_key(|layout| std::cmp::Reverse(layout.rank()));
+    let mut candidates = candidates.into_iter();
+    let best = candidates.next()?;
+    let mut runner_up = candidates.find(|layout| layout.width > 1 && layout.rank() == best.rank());
     if !best.has_used_name && (best.width == 1 || best.ragged_row().is_some()) {
         let blanks = read_blanks()
             .filter(|layout| layout.has_used_name || layout.rank() == (false, true, true));
         let is_needed = |blanks: &Layout| blanks.has_used_name || uses_second_column(purpose);
         match blanks {
             Some(blanks) if is_needed(&blanks) => return Some(blanks),
-            blanks => rival = rival.or(blanks.filter(|layout| !layout.rows.is_empty())),
+            blanks => runner_up = runner_up.or(blanks.filter(|layout| !layout.rows.is_empty())),
         }
     }
-    // A decimal comma in each row is not a competing separator.
-    let is_decimal = |rival: &Layout| best.separator.text() == ";" && rival.separator.text() == ",";
-    if let Some(rival) = rival.filter(|rival| !is_decimal(rival)) {
+    // Do not warn about commas in a semicolon-separated table, where they are decimal marks.
+    let is_decimal = |runner_up: &Layout| best.separator.text() == ";" && runner_up.separator.text() == ",";
+    if let Some(runner_up) = runner_up.filter(|runner_up| !is_decimal(runner_up)) {
         let [used, other] =
-            [&best, &rival].map(|layout| layout.separator.text().replace('\t', r"\t"));
-        doubts.push(TableDoubt::new(
+            [&best, &runner_up].map(|layout| layout.separator.text().replace('\t', r"\t"));
+        ambiguities.push(TableDoubt::new(
             best.first_line(),
             format!("both '{used}' and '{other}' could separate the fields, and '{used}' is used"),
             format!("choose with --colsep '{used}' or --colsep '{other}'"),
@@ -103,12 +103,12 @@ fn choose(
 }
 
 fn uses_second_column(purpose: Purpose<'_>) -> bool {
-    let is_later = |name: &&str| {
+    let is_beyond_first = |name: &&str| {
         name.parse::<i32>()
             .is_ok_and(|position| !matches!(position, 0 | 1))
     };
     match purpose {
-        Purpose::Arguments(names) => names.iter().any(is_later),
+        Purpose::Arguments(names) => names.iter().any(is_beyond_first),
         Purpose::Measurements => true,
     }
 }
@@ -117,7 +117,7 @@ impl Layout {
     fn read(
         text: &str,
         separator: Separator,
-        place: HeaderPlace,
+        header_place: HeaderPlace,
         purpose: Purpose<'_>,
     ) -> Option<Layout> {
         let mut rows = read_records(text, &separator)?;
@@ -128,7 +128,7 @@ impl Layout {
                 &[]
             }
         };
-        let title_count = match place {
+        let title_count = match header_place {
             HeaderPlace::First | HeaderPlace::Absent => 0,
             HeaderPlace::Line(line) => rows.partition_point(|row| row.line < line),
             HeaderPlace::Unknown => {
@@ -137,7 +137,7 @@ impl Layout {
         };
         let titles = rows.drain(..title_count).collect();
         let width = drop_empty_end(&mut rows)?;
-        let header = (place != HeaderPlace::Absent).then(|| rows.remove(0));
+        let header = (header_place != HeaderPlace::Absent).then(|| rows.remove(0));
         Some(Layout {
             has_used_name: header
                 .as_ref()
@@ -157,7 +157,8 @@ impl Layout {
 
     fn rank(&self) -> (bool, bool, bool) {
         let is_rectangular = self.ragged_row().is_none();
-        // A ragged table must be reported as an error, not read as a single column.
+        // Rank several ragged columns above a single column, so that a ragged table is reported as
+        // an error.
         let has_columns = self.width > 1;
         (
             self.has_used_name,
@@ -190,9 +191,9 @@ impl Layout {
         let (line, votes) = (first.line, Votes::count(first, &self.rows));
         let is_all_numbers =
             (first.fields.iter()).all(|field| ValueKind::of(&field.text) == ValueKind::Number);
-        let is_like = |at| ValueKind::of(first.text(at)) == column_kind(&self.rows, at);
-        let is_like_all = (0..self.width)
-            .all(|at| is_like(at) && ValueKind::of(first.text(at)) > ValueKind::Word);
+        let matches_column = |index| ValueKind::of(first.text(index)) == column_kind(&self.rows, index);
+        let matches_all_columns = (0..self.width)
+            .all(|index| matches_column(index) && ValueKind::of(first.text(index)) > ValueKind::Word);
         let remedy = format!("choose with --header {line} or --header none");
         if votes.is_header() {
             return None;
@@ -200,14 +201,14 @@ impl Layout {
         if is_all_numbers || votes.for_header == 0 && votes.for_data > 0 {
             self.rows.splice(0..0, self.header.take());
             let cause = "this row looks like data, so it runs, and the table has no header";
-            return (!is_all_numbers && !is_like_all).then(|| TableDoubt::new(line, cause, remedy));
+            return (!is_all_numbers && !matches_all_columns).then(|| TableDoubt::new(line, cause, remedy));
         }
         let cause = "this row is taken as the header and does not run, but it could be data";
         Some(TableDoubt::new(line, cause, remedy))
     }
 }
 
-/// The columns that suggest that a row is a header, and the columns that suggest that it is not.
+/// Counts of the columns that suggest that a row is a header, or that it is data.
 #[derive(Default)]
 struct Votes {
     for_header: usize,
@@ -219,20 +220,21 @@ struct Votes {
 impl Votes {
     fn count(row: &Record, below: &[Record]) -> Votes {
         let mut votes = Votes::default();
-        for at in 0..row.fields.len() {
-            let (own, column) = (ValueKind::of(row.text(at)), column_kind(below, at));
-            // The index of a data frame has no name.
-            let is_index = at == 0 && row.text(at).is_empty();
-            let is_setting = ["auto", "inf", "all", "default", "off"].contains(&row.text(at));
+        for index in 0..row.fields.len() {
+            let (cell_kind, column) = (ValueKind::of(row.text(index)), column_kind(below, index));
+            // Ignore an empty first cell, because the index column of an exported data frame has no
+            // name.
+            let is_index = index == 0 && row.text(index).is_empty();
+            let is_setting = ["auto", "inf", "all", "default", "off"].contains(&row.text(index));
             votes.has_value |= column == ValueKind::Number
                 && !is_index
-                && (own == ValueKind::Missing || is_setting);
-            if own == ValueKind::Missing || column <= ValueKind::Word {
+                && (cell_kind == ValueKind::Missing || is_setting);
+            if cell_kind == ValueKind::Missing || column <= ValueKind::Word {
                 continue;
             }
-            votes.for_header += usize::from(own < column);
-            votes.for_data += usize::from(own == column && own > ValueKind::Code);
-            votes.has_value |= own == ValueKind::Number;
+            votes.for_header += usize::from(cell_kind < column);
+            votes.for_data += usize::from(cell_kind == column && cell_kind > ValueKind::Code);
+            votes.has_value |= cell_kind == ValueKind::Number;
         }
         votes
     }
@@ -245,13 +247,14 @@ impl Votes {
 /// Returns the index of the first row with a name that the command uses, if only titles precede it.
 fn find_named_header(rows: &[Record], used_names: &[&str]) -> Option<usize> {
     let mut first_rows = rows.iter().take(TITLES_MAX);
-    let at = first_rows.position(|row| has_any_name(row, used_names))?;
-    let is_title = |row: &Record| row.is_comment() || row.filled_count() < rows[at].filled_count();
-    rows[..at].iter().all(is_title).then_some(at)
+    let index = first_rows.position(|row| has_any_name(row, used_names))?;
+    let is_title = |row: &Record| row.is_comment() || row.filled_count() < rows[index].filled_count();
+    rows[..index].iter().all(is_title).then_some(index)
 }
 
 fn has_any_name(row: &Record, used_names: &[&str]) -> bool {
-    // `{2}` is a position, whatever the first row holds. `{2020}` can only be a name.
+    // A small number such as `{2}` is always a position. A number beyond the row's width, such as
+    // `{2020}`, can only be a name.
     let is_position = |name: &str| {
         name.parse::<i64>()
             .is_ok_and(|position| position <= row.fields.len() as i64)
@@ -263,8 +266,8 @@ fn has_any_name(row: &Record, used_names: &[&str]) -> bool {
     (row.fields.iter()).any(|field| names.contains(&field.text.to_lowercase()))
 }
 
-/// Counts the first rows that can be neither header nor data: comments of another width than the
-/// table, and single texts above an evident header.
+/// Counts the leading title rows: comments whose width differs from the table's, or mostly empty
+/// rows above a clear header.
 fn count_titles(rows: &[Record]) -> usize {
     let width = rows.last().map_or(0, |row| row.fields.len());
     let is_comment = |row: &&Record| row.is_comment() && row.fields.len() != width;
@@ -279,12 +282,12 @@ fn count_titles(rows: &[Record]) -> usize {
     }
 }
 
-/// Removes the last columns if they have neither name nor value. Returns the width of the first row.
+/// Removes trailing columns that are entirely empty. Returns the resulting width of the first row.
 fn drop_empty_end(rows: &mut [Record]) -> Option<usize> {
     let first_width = rows.first()?.fields.len();
     let used_width = |row: &Record| {
         let last = (row.fields.iter()).rposition(|field| field.is_quoted || !field.text.is_empty());
-        last.map_or(0, |at| at + 1)
+        last.map_or(0, |index| index + 1)
     };
     let width = rows.iter().map(used_width).max()?;
     if width < first_width {
@@ -298,10 +301,10 @@ fn drop_empty_end(rows: &mut [Record]) -> Option<usize> {
 fn strip_frame(text: &str) -> (String, Option<Separator>) {
     let (first, rest) = text.split_at(text.find(['\n', '\r']).unwrap_or(text.len()));
     let mark = first.trim_matches([' ', '"']).to_ascii_lowercase();
-    let named = mark
+    let declared = mark
         .strip_prefix("sep=")
         .map(|separator| Vec::from_iter(separator.chars()));
-    match named.as_deref() {
+    match declared.as_deref() {
         Some([separator]) => (rest.to_owned(), Some(Separator::of(*separator))),
         _ if first.starts_with("```") => {
             let inside = rest.trim_end().strip_suffix("```");
@@ -311,6 +314,6 @@ fn strip_frame(text: &str) -> (String, Option<Separator>) {
     }
 }
 
-/// The most rows that are searched for a header.
+/// Maximum number of rows searched for a header.
 const TITLES_MAX: usize = 100;
 const TITLE_CHARS_MAX: usize = 40;

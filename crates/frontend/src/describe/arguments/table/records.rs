@@ -1,4 +1,4 @@
-//! Divides the text of a table into records and fields.
+//! Splits the text of a table into records and fields.
 //!
 //! The `csv` crate is not used because it does not report which fields were quoted, and accepts
 //! only single-byte separators.
@@ -31,9 +31,9 @@ pub(super) enum Separator {
 }
 
 impl Record {
-    /// Returns the text of a field; nothing if the record is too short.
-    pub(super) fn text(&self, at: usize) -> &str {
-        self.fields.get(at).map_or("", |field| &field.text)
+    /// Returns the text of a field, or an empty string if the record is too short.
+    pub(super) fn text(&self, index: usize) -> &str {
+        self.fields.get(index).map_or("", |field| &field.text)
     }
 
     /// Returns the number of non-empty fields.
@@ -59,7 +59,7 @@ impl Separator {
     /// Returns the separator as it is written for `--colsep`.
     pub(super) fn text(&self) -> &str {
         match self {
-            Separator::Given(given) => given.text(),
+            Separator::Given(separator) => separator.text(),
             Separator::Blanks => " ",
         }
     }
@@ -67,7 +67,7 @@ impl Separator {
     /// Returns the start and the end of the first separator in a part of a line.
     fn find(&self, line: &str) -> Option<(usize, usize)> {
         match self {
-            Separator::Given(given) => given.find(line),
+            Separator::Given(separator) => separator.find(line),
             Separator::Blanks => {
                 let start = line.find(BLANKS)?;
                 let rest = line[start..].trim_start_matches(BLANKS);
@@ -97,7 +97,7 @@ pub(super) fn read_records(text: &str, separator: &Separator) -> Option<Vec<Reco
 
 struct Reader<'a> {
     rest: &'a str,
-    /// The bytes of `rest` before the next line break.
+    /// The number of bytes in `rest` before the next line break.
     line_bytes: usize,
     line: u64,
     separator: &'a Separator,
@@ -114,12 +114,13 @@ impl<'a> Reader<'a> {
             let quoted = self.read_quoted()?;
             let next = self.separator.find(&self.rest[..self.line_bytes]);
             let (start, end) = next.unwrap_or((self.line_bytes, self.line_bytes));
-            let plain = &self.take(end)[..start];
+            let unquoted = &self.take(end)[..start];
             let text = match &quoted {
-                None => plain.trim().nfc().collect(),
-                Some(quoted) if plain.trim().is_empty() => quoted.nfc().collect(),
-                // The quotes belong to the value, as in `"a" or "b"`.
-                Some(quoted) => format!("\"{quoted}\"{}", plain.trim_end()).nfc().collect(),
+                None => unquoted.trim().nfc().collect(),
+                Some(quoted) if unquoted.trim().is_empty() => quoted.nfc().collect(),
+                // Text follows the closing quote, as in `"a" or "b"`, so keep the quotes in the
+                // value.
+                Some(quoted) => format!("\"{quoted}\"{}", unquoted.trim_end()).nfc().collect(),
             };
             let is_quoted = quoted.is_some();
             fields.push(Field { text, is_quoted });
@@ -133,38 +134,38 @@ impl<'a> Reader<'a> {
         Some(Record { line, fields })
     }
 
-    /// Reads a text in quotes, if the next field begins with one. The outer `None` means that the
-    /// quote is never closed.
+    /// Reads a quoted string at the start of the next field. Returns `Some(None)` if the field is
+    /// not quoted, and `None` if the quote is never closed.
     fn read_quoted(&mut self) -> Option<Option<String>> {
         let indent = self.rest.len() - self.rest.trim_start_matches(' ').len();
-        let opened = self.rest[indent..].strip_prefix('"');
-        let Some(mut inside) =
-            opened.filter(|_| self.separator.find(&self.rest[..indent]).is_none())
+        let after_quote = self.rest[indent..].strip_prefix('"');
+        let Some(mut unread) =
+            after_quote.filter(|_| self.separator.find(&self.rest[..indent]).is_none())
         else {
             return Some(None);
         };
         let mut text = String::new();
         loop {
-            let (part, after) = inside.split_once('"')?;
+            let (part, after) = unread.split_once('"')?;
             text.push_str(part);
-            inside = after.strip_prefix('"').unwrap_or(after);
-            if inside.len() == after.len() {
+            unread = after.strip_prefix('"').unwrap_or(after);
+            if unread.len() == after.len() {
                 break;
             }
             text.push('"');
         }
-        let length = self.rest.len() - inside.len();
+        let length = self.rest.len() - unread.len();
         if length <= self.line_bytes {
             self.take(length);
         } else {
             self.line += text.replace("\r\n", "\n").matches(LINE_BREAKS).count() as u64;
-            self.rest = inside;
+            self.rest = unread;
             self.find_line_end();
         }
         Some(Some(text))
     }
 
-    /// Takes bytes of the current line.
+    /// Consumes and returns the next `bytes` bytes of the current line.
     fn take(&mut self, bytes: usize) -> &'a str {
         let taken;
         (taken, self.rest) = self.rest.split_at(bytes);

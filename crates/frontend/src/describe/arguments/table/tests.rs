@@ -7,7 +7,7 @@ use crate::describe::arguments::ArgumentSources;
 
 #[test]
 fn plain_tables_keep_their_values_and_raise_no_doubt() {
-    for (text, names, wanted) in [
+    for (text, names, expected) in [
         ("a,b\n1,10\n2,20\n3,30\n", "a", "1 10|2 20|3 30"),
         ("1,10\n2,20\n3,30\n", "1 2", "1 10|2 20|3 30"),
         ("1.5,1\n2.0,7\n", "1 2", "1.5 1|2.0 7"),
@@ -48,13 +48,18 @@ fn plain_tables_keep_their_values_and_raise_no_doubt() {
         } else {
             names.split(' ').collect()
         };
-        let read = rows(text, &TableOptions::default(), &names);
-        assert_eq!(read, Ok((wanted.to_owned(), String::new())), "{text:?}");
+        let actual = rows(text, &TableOptions::default(), &names);
+        assert_eq!(actual, Ok((expected.to_owned(), String::new())), "{text:?}");
     }
 }
 
-/// A table, the column that the command names, the rows that are read with a warning (none after an
-/// error), the option that the message names, and the rows that are read with that option.
+/// A test case for an ambiguous table. The fields are:
+///
+/// 1. The table's text.
+/// 2. The column that the command uses.
+/// 3. The rows read by default, or `None` if reading fails.
+/// 4. The option that the warning or error must suggest.
+/// 5. The rows read with that option.
 type Doubt = (
     &'static str,
     &'static str,
@@ -160,21 +165,21 @@ const DOUBTS: &[Doubt] = &[
 
 #[test]
 fn each_doubt_names_an_option_that_settles_it() {
-    for &(text, name, guessed, option, settled) in DOUBTS {
-        let said = match (rows(text, &TableOptions::default(), &[name]), guessed) {
-            (Ok((read, warnings)), Some(guessed)) if read == guessed => warnings,
+    for &(text, name, default_rows, option, rows_with_option) in DOUBTS {
+        let message = match (rows(text, &TableOptions::default(), &[name]), default_rows) {
+            (Ok((actual, warnings)), Some(default_rows)) if actual == default_rows => warnings,
             (Err(error), None) => error,
             (other, _) => panic!("{text:?}: {other:?}"),
         };
-        assert!(said.contains(option), "{text:?}: {said}");
-        let read = rows(text, &options_of(option), &[name]);
-        assert_eq!(read, Ok((settled.to_owned(), String::new())), "{text:?}");
+        assert!(message.contains(option), "{text:?}: {message}");
+        let actual = rows(text, &options_of(option), &[name]);
+        assert_eq!(actual, Ok((rows_with_option.to_owned(), String::new())), "{text:?}");
     }
 }
 
 #[test]
 fn texts_that_are_no_tables_are_refused() {
-    for (text, wanted) in [
+    for (text, expected) in [
         ("", "t is not a table"),
         ("a,b\n\"open", "t is not a table"),
         ("a,b\n1,2\n3\n", "row 3 of t has 1 fields; its header has 2"),
@@ -185,7 +190,7 @@ fn texts_that_are_no_tables_are_refused() {
         ),
     ] {
         let error = rows(text, &TableOptions::default(), &["a"]).expect_err(text);
-        assert!(error.contains(wanted), "{text:?}: {error}");
+        assert!(error.contains(expected), "{text:?}: {error}");
     }
 }
 
@@ -220,7 +225,8 @@ proptest! {
         ..ProptestConfig::with_cases(2_000)
     })]
 
-    /// The crate `csv` writes the table, so the reader is not compared with itself.
+    /// The `csv` crate writes the table, so that our reader is checked against an independent
+    /// implementation.
     #[test]
     fn u1_a_table_with_commas_and_quoted_fields_gives_any_values_back(
         table in (1..5_usize).prop_flat_map(|width| {
@@ -263,12 +269,13 @@ fn value() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Returns the rows of a table as one text, and its warnings.
+/// Reads a table, and returns its rows (joined by `|`, with spaces between fields) and its
+/// warnings.
 fn rows(text: &str, options: &TableOptions, names: &[&str]) -> Result<(String, String), String> {
     let (group, warnings) =
         read_table("t", text, options, names).map_err(|error| error.to_string())?;
     let sources = ArgumentSources::new(vec![group]).unwrap();
-    let rows = (0..sources.len()).map(|at| sources.row(at).unwrap().values.join(" "));
+    let rows = (0..sources.len()).map(|index| sources.row(index).unwrap().values.join(" "));
     Ok((Vec::from_iter(rows).join("|"), warnings.join("\n")))
 }
 
