@@ -25,8 +25,7 @@ pub struct Definition {
     /// The `muster worker` option that controls overlay mounts. `None` uses the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<String>,
-    /// Additional `muster worker` options. Set by a factory, which runs a pool directly for a
-    /// master.
+    /// Additional `muster worker` options, such as `--pin`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub worker_options: Vec<String>,
     /// The features that the workers offer to tasks.
